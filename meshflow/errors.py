@@ -219,8 +219,8 @@ class StoreFull(StoreUnavailable):
 
 
 class DataStoreKeyError(StoreError):
-    """This operation is impossible for a key of the workflow document: its path leads through a list or a scalar, the
-    value is not a list, or the document no longer exists. Nothing was changed."""
+    """This operation is impossible for a key of a run's data store: its path leads through a list or a scalar, the
+    value is not a list, or the data store no longer exists. Nothing was changed."""
 
 
 class DataStoreValueError(StoreError):

@@ -30,7 +30,7 @@ def start_workflow(
     clear_data_store: bool = True,
     store_args: Mapping[str, Any] | None = None,
 ) -> str:
-    """Submit a workflow to the mesh. Returns the id of its run, which is also the id of its job and of its document. If
+    """Submit a workflow to the mesh. Returns the id of its run, which is also the id of its job and data store. If
     no node is running, the run waits for the next one.
 
     Raises:

@@ -25,7 +25,7 @@ def check_packages() -> None:
         if find_spec(name) is None:
             from meshflow.system.extras import install_advice
 
-            raise UsageError(f"the page needs the extra 'web' (no module named {name!r}); {install_advice('web')}")
+            raise UsageError(f"the dashboard needs the extra 'web' (no module named {name!r}); {install_advice('web')}")
 
 
 @contextmanager

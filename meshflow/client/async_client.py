@@ -70,7 +70,7 @@ _NOT_OPEN = "this client is not open: use it in `async with`, or await it"
 class AsyncClient:
     """The connection of one event loop to a mesh. Use it in `async with`, or await it and close it yourself.
 
-    With the address of a page, it is an `AsyncPageClient`."""
+    With the address of a dashboard, it is an `AsyncPageClient`."""
 
     @overload
     def __new__(

@@ -108,7 +108,7 @@ class AsyncRunHandle(AsyncWrapper[RunHandle]):
 
     @property
     def store(self) -> AsyncDocument:
-        """The document of the run; as `RunHandle.store`."""
+        """The data store of the run; as `RunHandle.store`."""
         return AsyncDocument(self._perform, self._blocking.store)
 
     async def record(self) -> RunRecord:

@@ -79,7 +79,7 @@ class SubmitOptions(TypedDict, total=False):
 class Client(Session):
     """The connection of a program to a mesh. Use it in a `with` block, or close it yourself. Any thread may use it.
 
-    `Client("https://lab1.example.org:8420", token="...")` uses the page of a mesh instead, from any operating system.
+    `Client("https://lab1.example.org:8420", token="...")` uses the dashboard instead, from any operating system.
     It can submit workflows, wait for runs, and read their results and output (`PageClient`)."""
 
     _calls: "Calls | None" = None
@@ -424,8 +424,8 @@ class PageClient(Client):
     """
 
     _WHY_UNCONNECTED = (
-        "a client of a page cannot do this: it has submit (of a workflow's name), run, runs and nodes, and its runs "
-        "have state, reason, wait, result, logs, stop, cancel, pause and resume; for the rest, connect to a node: "
+        "a client of a dashboard cannot do this: it has submit (of a workflow's name), run, runs and nodes, and its "
+        "runs have state, reason, wait, result, logs, stop, cancel, pause and resume; for the rest, connect to a node: "
         "meshflow.Client(connect='host:port')"
     )
 
@@ -458,7 +458,7 @@ class PageClient(Client):
 
     def describe(self) -> str:
         """The page, in words."""
-        return f"the page at {self._page.host}"
+        return f"the dashboard at {self._page.host}"
 
     def close(self) -> None:
         """There is nothing to release: each request has its own connection."""
@@ -517,7 +517,7 @@ class PageClient(Client):
         return list(self._page.request("/mesh")["nodes"]["items"])
 
     def ask(self, path: Request | str, content: Mapping[str, Any] | None = None) -> Any:
-        """The answer of the page's API (`docs/web.md`) for a path. With `content`, this is a POST. Raises as
+        """The answer of the page's API (`docs/http.md`) for a path. With `content`, this is a POST. Raises as
         `submit`."""
         return self._page.request(path, content) if isinstance(path, str) else super().ask(path)
 

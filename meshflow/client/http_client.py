@@ -59,7 +59,7 @@ class PageConnection:
             parts = urlsplit("")
         if parts.scheme not in ("http", "https") or not self.host:
             raise UsageError(
-                f"the address of a page is like https://lab1.example.org:8420, not {hide_passwords(address)!r}"
+                f"the address of a dashboard is like https://lab1.example.org:8420, not {hide_passwords(address)!r}"
             )
         query = {name: unquote(text) for name, _, text in (pair.partition("=") for pair in parts.query.split("&"))}
         token = (token or query.get("meshflow_token") or query.get("token", "")).strip()
@@ -79,7 +79,7 @@ class PageConnection:
         self._tls = _tls_context(certificate) if parts.scheme == "https" else None
 
     def request(self, path: str, content: Mapping[str, Any] | None = None) -> dict[str, Any]:
-        """The answer of the API (`docs/web.md`). With `content`, this is a POST.
+        """The answer of the API (`docs/http.md`). With `content`, this is a POST.
 
         Raises: as `PageClient.submit`.
         """
@@ -129,7 +129,7 @@ class PageConnection:
                 "name, and Client(..., certificate=FILE) takes it, or that of its authority"
             ) from None
         except (OSError, http.client.HTTPException, UnicodeError) as problem:
-            raise _Unreachable(f"the page at {self.host} does not answer: {problem}") from None
+            raise _Unreachable(f"the dashboard at {self.host} does not answer: {problem}") from None
 
     def _read(self, answer: http.client.HTTPResponse) -> dict[str, Any]:
         text = answer.read().decode(errors="replace")
@@ -147,7 +147,7 @@ class PageConnection:
         raise (_Unreachable if is_down else MeshflowError)(
             f"{self.host}{self._path}/ has answered {answer.status} {answer.reason} ({' '.join(words.split())!r}), "
             "and not as MeshFlow does: "
-            + ("a proxy cannot reach the page" if is_down else "check the path, and whether a proxy wants a login")
+            + ("a proxy cannot reach the dashboard" if is_down else "check the path, and whether a proxy wants a login")
         )
 
 
@@ -265,7 +265,7 @@ class PageRun(RunHandle):
 
     def _end(self, stop: Stop, reason: str) -> bool:
         if reason:
-            raise UsageError("a page takes no reason for the end of a run; leave it out")
+            raise UsageError("a dashboard takes no reason for the end of a run; leave it out")
         action = "stop" if stop is Stop.STOP else "cancel"
         return not self._page.request(f"/runs/{self.id}/{action}", {})["has_ended"]
 

@@ -218,7 +218,7 @@ class PlannedRetry:
         return plans
 
     def document(self) -> dict[str, object]:
-        """The plan as a document for programs."""
+        """The plan as a JSON object, for programs."""
         again = [{"dag": each.dag_run, "task": each.task, "reason": each.why} for each in self.again]
         return {
             "same_code": self.is_same_code,

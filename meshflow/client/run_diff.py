@@ -152,7 +152,7 @@ def diff_runs(client: "Client", first: RunRecord, second: RunRecord) -> RunDiff:
     unknown = [
         name for name in {**one.arguments, **other.arguments} if _is_missing(name, one) or _is_missing(name, other)
     ]
-    not_compared = [f"argument {name}: it is large, and the document of the run was not kept" for name in unknown]
+    not_compared = [f"argument {name}: it is large, and the data store of the run was not kept" for name in unknown]
     if not (one.is_observed and other.is_observed):
         not_compared.append("files: MeshFlow 0.1.0 has not recorded them")
     given = [{name: _unpickle(v) for name, v in run.arguments.items() if name not in unknown} for run in (one, other)]

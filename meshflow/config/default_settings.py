@@ -62,7 +62,7 @@ notify:                     # who is told about runs and the mesh; by default no
   password_file: ''         # file with the password of that user
   sender: ''                # empty: the user of smtp, or meshflow@ and the name of the host
 
-web:                        # the page; by default only for this computer
+web:                        # the dashboard; by default only for this computer
   bind: ''                  # address to listen on; empty: the first of `hosts`, or loopback
   hosts: []                 # names by which browsers reach it; they need a certificate
   url: ''                   # its address behind a proxy: https://lab.example.org/meshflow/

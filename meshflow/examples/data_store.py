@@ -1,6 +1,6 @@
 """Data that all tasks share
 
-The store is a document that every task of the workflow can read and write, in addition to the data
+Every task of the workflow can read and write the run's data store, in addition to the data
 that is passed from task to task. Dots in keys create levels. Several tasks can append to a list at
 the same time with push and extend. Values can be all objects that can be pickled, such as the image
 in this example.
@@ -9,7 +9,7 @@ in this example.
     first_task -> second_task --|
                                 \\-> third_task_b
 
-To look at the document afterwards, start the workflow with --keep-data.
+To look at the data store afterwards, start the workflow with --keep-data.
 """
 
 from meshflow.models import Dag

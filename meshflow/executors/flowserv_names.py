@@ -54,5 +54,5 @@ def WorkerPool(
 
 
 def create_worker(doc: StepExecutor | Mapping[str, Any]) -> StepExecutor:
-    """The executor that a document declares. Results of `WorkerSpec` and similar functions are returned unchanged."""
+    """The executor that a mapping declares. Results of `WorkerSpec` and similar functions are returned unchanged."""
     return doc if isinstance(doc, StepExecutor) else StepExecutor.from_document(doc)

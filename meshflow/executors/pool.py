@@ -45,7 +45,7 @@ class ExecutorPool:
         tasks: Mapping[str, str] | None = None,
         volumes: Iterable[Volume | Mapping[str, Any]] = (),
     ) -> None:
-        """Executors and volumes can also be documents, see `Executor.from_document`. `tasks` is `{task: executor}`. A
+        """Executors and volumes can also be mappings, see `Executor.from_document`. `tasks` is `{task: executor}`. A
         task that is not in it runs on its own executor, or on the default executor of its kind.
 
         Raises:
@@ -68,10 +68,10 @@ class ExecutorPool:
 
     @classmethod
     def from_document(cls, document: Mapping[str, Any]) -> Self:
-        """The pool in a document: `executors` and `volumes` are lists, `tasks` is a mapping; see `POOL_SCHEMA`.
+        """The pool in a mapping: `executors` and `volumes` are lists, `tasks` is a mapping; see `POOL_SCHEMA`.
 
         Raises:
-            BadExecutor: the document is not a pool.
+            BadExecutor: the mapping is not a pool.
             BadVolume: a volume in it is invalid.
         """
         if not isinstance(document, Mapping) or not document.keys() <= _KEYS.keys():

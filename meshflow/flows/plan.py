@@ -79,7 +79,7 @@ def make_plan(flows: Sequence[Flow], outlines: Mapping[str, Outline]) -> Plan:
     for flow in flows:
         if "/" in flow.name or not is_field_name(flow.name):
             raise CompositionInvalid(
-                f"a flow cannot be named {flow.name!r}: its parameters are fields of a document, so write no '.' or '/'"
+                f"a flow cannot be named {flow.name!r}: its parameters are data store keys, so write no '.' or '/'"
             )
     indices = {flow.name: index for index, flow in enumerate(flows)}
     parents = {flow.name: _parents(flow) for flow in flows}

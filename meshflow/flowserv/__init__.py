@@ -32,7 +32,7 @@ def from_flowserv(
 
     Raises:
         BadTemplate: the template cannot be run as it is; the message names the part and the reason.
-        UsageError: the source is not a document, or a step or an executor is wrong.
+        UsageError: the source is not a YAML mapping, or a step or an executor is wrong.
         OSError: a file cannot be read.
     """
     document = deepcopy(read_document(source, spelled=("parameters",)))  # The owner of a mapping may change it later.

@@ -201,7 +201,7 @@ class Restart:
         """Its replica must be back too, or the store would lose its majority with the next host."""
         give_up_at = time.monotonic() + _READY_S
         while time.monotonic() < give_up_at:
-            self._check_successor(turn, successor, f"when that is mended, start it there: {turn.command}")
+            self._check_successor(turn, successor, f"when that is fixed, start it there: {turn.command}")
             if (status := self._status(turn.member)) is not None:
                 alive = [each for each in status.members if each.status is Status.ALIVE]
                 if len(alive) > has_peers and self._replica_count(alive) >= replica_count:

@@ -50,7 +50,7 @@ _MAX_ARGUMENT_BYTES = 8 * 1024 * 1024
 
 
 class DataStoreDocumentSection(StrEnum):
-    """The two sections of a workflow's document."""
+    """The two sections of a run's data store."""
 
     Data = "data"
     """The data of tasks, and the arguments of the workflow."""
@@ -93,7 +93,7 @@ class DataStoreDocument:
                 raise _key_error(key, answer)
 
     def set(self, key: str, value: Any, *, section: DataStoreDocumentSection = DataStoreDocumentSection.Data) -> bool:
-        """Store `value` at `key`, and create the levels above it if necessary. Returns False if there is no document.
+        """Store `value` at `key`, and create the levels above it if necessary. Returns False without a data store.
 
         Raises:
             DataStoreValueError: the value, or a part of it, cannot be pickled.
@@ -102,7 +102,7 @@ class DataStoreDocument:
         return _check_answer(key, answer)
 
     def push(self, key: str, value: Any, *, section: DataStoreDocumentSection = DataStoreDocumentSection.Data) -> bool:
-        """Append `value` to the list at `key`, and create the list if necessary. Returns False if there is no document.
+        """Append `value` to the list at `key`, and create the list if necessary. Returns False without a data store.
         Several tasks may push at the same time, and nothing is lost.
 
         Raises:

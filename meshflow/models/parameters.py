@@ -217,10 +217,10 @@ class Parameters(list[Option]):
         return self._with_defaults(args, lambda option, value: as_node_path(option.convert(value)))
 
     def document(self, args: Mapping[str, Any]) -> dict[str, Any]:
-        """The result of `consolidate` in the form of a document, in which `sample.name` is a field of `sample`.
+        """The result of `consolidate` as nested dictionaries, in which `sample.name` is a field of `sample`.
 
         Raises:
-            WorkflowArgumentError: as `consolidate`, or `sample` is a value and not a document.
+            WorkflowArgumentError: as `consolidate`, or `sample` is a value and not a dictionary.
         """
         document: dict[str, Any] = {}
         for name, value in self._with_defaults(args, lambda option, value: option.document_form(value)).items():

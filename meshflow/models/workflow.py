@@ -31,7 +31,7 @@ class Workflow:
     _flow_options: FlowOptions | None = None
 
     def __init__(self, queue: str = "workflow", clear_data_store: bool = True) -> None:
-        """Only nodes that serve `queue` manage its runs. `clear_data_store` removes a run's document when the run
+        """Only nodes that serve `queue` manage its runs. `clear_data_store` removes a run's data store when the run
         completes."""
         self._queue = queue
         self._clear_data_store = clear_data_store
@@ -237,7 +237,7 @@ class Workflow:
 
     @property
     def clear_data_store(self) -> bool:
-        """Whether the document of a run is removed when the run completes."""
+        """Whether the data store of a run is removed when the run completes."""
         return self._clear_data_store
 
     @property

@@ -589,7 +589,7 @@ class NodeLoop:
             self._cache.perform(attempt, call, request)
             return
         if not isinstance(request, GetField | SetFields | ExtendField):
-            self._supervisor.answer(attempt, call, None, "a task may only use the document of its run")
+            self._supervisor.answer(attempt, call, None, "a task may only use the data store of its run")
             return
         request = replace(request, run=workflow_of(attempt.run))
         if isinstance(request, GetField) and request.section == "meta":

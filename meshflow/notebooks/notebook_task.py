@@ -341,7 +341,7 @@ def _save_excerpt(notebook: Path, name: str, store: DataStoreDocument, context: 
     try:
         store.save_notebook(context.dag_name, context.task_name, excerpt(json.loads(notebook.read_bytes()), name))
     except (OSError, MeshflowError, ValueError, LookupError, TypeError, AttributeError) as problem:
-        print(f"the page cannot show the executed notebook: {problem}", file=sys.stderr)
+        print(f"the dashboard cannot show the executed notebook: {problem}", file=sys.stderr)
 
 
 def _code_cells(notebook: Path) -> list[tuple[str, object]] | None:

@@ -105,7 +105,7 @@ class DataStore:
         if not self._url.startswith("mongodb"):
             raise UsageError(
                 f"a DataStore reads MongoDB, and the configuration names {self._url or 'none'!r}; runs in an embedded "
-                "store have their document at meshflow.Client().run(...).store"
+                "store have their data store at meshflow.Client().run(...).store"
             )
         self._store = MongoStore(self._url, database=self.database or None, keeps_id=False, **self._options)
 

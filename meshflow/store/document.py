@@ -90,7 +90,7 @@ def new_section(values: object, section: str) -> Tree:
 
 def no_document(run: RunId) -> Refusal:
     """The error for a request to read from a document that does not exist."""
-    return Refusal(f"run {run!r} has no document; it is removed when its run completes, unless data is to be kept")
+    return Refusal(f"run {run!r} has no data store; it is removed when its run completes, unless data is to be kept")
 
 
 def path_of(key: str) -> Path:
@@ -109,7 +109,7 @@ def path_of(key: str) -> Path:
 
 def _check_section(section: str) -> None:
     if section not in SECTIONS:
-        raise Refusal(f"documents have no section {section!r}; expected 'data' or 'meta'")
+        raise Refusal(f"data stores have no section {section!r}; expected 'data' or 'meta'")
 
 
 # --- walks ---

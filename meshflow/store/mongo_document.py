@@ -96,7 +96,7 @@ class MongoDocuments:
             sections = {name: self._load_large_values(section_of(doc, name), missing) for name in SECTIONS}
             if not missing:
                 return CreateDocument(run, sections, tuple(doc.get("tokens", ())))
-        raise StoreUnavailable(f"the document of run {run!r} cannot be read: its file {missing[0]} is missing")
+        raise StoreUnavailable(f"the data store of run {run!r} cannot be read: its file {missing[0]} is missing")
 
     def get(self, request: GetField) -> tuple[bool, object]:
         """Answer GetField.
@@ -189,7 +189,7 @@ class MongoDocuments:
 
     def _head(self, run: RunId, tokens: Sequence[str]) -> Bson:
         if (own_id := document_id(run)) is None:
-            raise Refusal(f"run {run!r} cannot have a document in MongoDB; expected an id of 24 hex digits")
+            raise Refusal(f"run {run!r} cannot have a data store in MongoDB; expected an id of 24 hex digits")
         return {"_id": own_id, "tokens": [*tokens]} if tokens else {"_id": own_id}
 
     def _query(self, run: RunId, conditions: list[Bson]) -> Bson:
@@ -255,4 +255,4 @@ def _refuse_file(_: object) -> str:
 
 
 def _busy(run: RunId) -> StoreUnavailable:
-    return StoreUnavailable(f"the document of run {run!r} is being changed by too many at once")
+    return StoreUnavailable(f"the data store of run {run!r} is being changed by too many at once")

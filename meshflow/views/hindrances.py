@@ -9,7 +9,7 @@ from meshflow.protocol.member import AILMENTS, NO_LINK, NO_STORE, STARVED, Membe
 from meshflow.protocol.structs import Struct
 
 _KINDS = {
-    "failing": ("failing_node", "{node} {detail}", "mend that host, or: meshflow stop {name}"),
+    "failing": ("failing_node", "{node} {detail}", "fix that host, or: meshflow stop {name}"),
     "mute": (
         "node_cut_off",
         "{node} gets messages, but its own reach no other node",

@@ -68,7 +68,7 @@ def _cut_link(statuses: Sequence[NodeStatus], replicas: Sequence[Replica]) -> tu
         own = by_id.get(status.member.replica.replica) if status.member.replica else None
         for other in (by_id[each.id] for each in rules.unheard(status.replicas, replicas) if each.silent_s >= _CUT_S):
             if own is not None:
-                fix = f"mend the network between {own.address} and {other.address}, or their firewalls"
+                fix = f"fix the network between {own.address} and {other.address}, or their firewalls"
                 return f"the replica on {own.host} cannot reach that on {other.host}", fix
     return None
 

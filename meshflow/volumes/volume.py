@@ -29,7 +29,10 @@ class BadVolume(UsageError):
 @reads_older_fields()
 @dataclass(frozen=True, slots=True)
 class Volume:
-    """A place for files. Its URL must have the same meaning on every node."""
+    """A place for the files of tasks: a folder, a bucket or an SSH server.
+
+    A folder only has to exist on one host with a node, which serves the files to the other hosts.
+    """
 
     name: str
     """The name for users, and for executors that refer to it."""
@@ -38,7 +41,7 @@ class Volume:
     Path."""
     options: Mapping[str, Any] = field(default_factory=dict, repr=False)
     """Further options of the filesystem, with the names of fsspec. A text `$NAME` is replaced by this environment
-    variable of the node, so neither documents nor runs need to contain secrets. Options are never shown."""
+    variable of the node, so neither YAML files nor runs need to contain secrets. Options are never shown."""
 
     def __post_init__(self) -> None:
         """Raises:

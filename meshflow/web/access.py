@@ -137,10 +137,13 @@ class Guard:
         """The reason for the refusal of a request; empty: it is accepted."""
         host = origin_of(f"//{headers.get('host', '')}")[1]
         if not is_local(host) and host not in self._hosts:
-            return f"this page is not known as {host!r}; name it: meshflow web --host NAME, or behind a proxy --url URL"
+            return (
+                f"this dashboard is not known as {host!r}; "
+                "name it: meshflow web --host NAME, or behind a proxy --url URL"
+            )
         origin = headers.get("origin")
         if origin is not None and origin.partition("://")[2] != headers["host"] and origin_of(origin) != self._origin:
-            return f"pages of {origin} may not ask here; behind a proxy, name the page: meshflow web --url URL"
+            return f"pages of {origin} may not ask here; behind a proxy, name the dashboard: meshflow web --url URL"
         if scope["method"] not in ("GET", "HEAD") and headers.get("x-meshflow") is None:
             return "a change needs the header X-MeshFlow, which other sites cannot send"
         if self._token and not self._has_token([*_query_tokens(scope), *_header_tokens(headers)]):

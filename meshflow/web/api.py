@@ -291,7 +291,7 @@ def _is_name(name: object) -> bool:
 def _end_run(verb: str) -> Callable[[Api, Request], Awaitable[Response]]:
     def end(site: QueryContext, request: QueryRequest) -> Document:
         run = site.client.run(request.path_params["run"])
-        has_ended = not getattr(run, verb)("asked for on the page")
+        has_ended = not getattr(run, verb)("requested in the dashboard")
         return document("ending", run.id, action=verb, has_ended=has_ended)
 
     return _query(end)
@@ -345,7 +345,7 @@ ENDPOINTS = (
              "What each slot did, and the time by node and by task."),
     Endpoint("GET", "/runs/{run}/code", _query(queries.code), "The submitted files, and the versions of packages."),
     Endpoint("GET", "/runs/{run}/made", _artifacts,
-             "Results, files, notebooks and the document, as the page shows them.",
+             "Results, files, notebooks and the data store, as the dashboard shows them.",
              {"task": "DAG/NAME of a task"}),
     Endpoint("GET", "/runs/{run}/report", _report, "The run as one HTML file.", media="text/html"),
     Endpoint("GET", "/runs/{run}/logs", _query(queries.logs), "The last lines that tasks printed.",
@@ -357,7 +357,7 @@ ENDPOINTS = (
     Endpoint("GET", "/runs/{run}/download", _download, "A result, a part of one, a file or a notebook, whole.",
              {"task": "DAG/NAME of a task; without it, the result of the run", "format": "csv, xlsx, json, png, ...",
               "part": "positions in the value, as in `downloads` of /made", "file": "the key of a file of the task",
-              "notebook": "1: the executed notebook of the task", "document": "1: the document of the run",
+              "notebook": "1: the executed notebook of the task", "document": "1: the data store of the run",
               **_OF_ROWS},
              media="application/octet-stream"),
     Endpoint("GET", "/runs/{run}/result", _result, "What a run or a task returned.",

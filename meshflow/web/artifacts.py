@@ -311,7 +311,7 @@ class _Reader:
         for place, part in enumerate(parts):
             length = len(json.dumps(part)) - sum(len(each["url"]) for each in part.get("downloads", ()))
             if length > self._remaining_chars:
-                rest = text_part("left out, because the run has made more than one page can show", form="problem")
+                rest = text_part("left out, because the run has made more than this view can show", form="problem")
                 return [*parts[:place], rest]
             self._remaining_chars -= length
         return parts

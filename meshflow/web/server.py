@@ -55,7 +55,7 @@ async def _failure(request: Request, problem: Exception) -> Response:
     if isinstance(problem, HTTPException):
         message = f"{problem.detail}: {request.method} {request.scope['path']!r}; see api/v1/openapi.json"
         return json_response(error_document("usage", 2, message), problem.status_code, problem.headers)
-    message = f"the server of the page has failed with {type(problem).__name__}"
+    message = f"the dashboard's server has failed with {type(problem).__name__}"
     return json_response(error_document("failure", 1, message, "its log has the traceback"), 500)
 
 

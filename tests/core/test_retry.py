@@ -255,7 +255,7 @@ def refusals() -> Iterator[tuple[str, Old, str]]:
     yield "it completed", old, "nothing to retry"
     old = Old()
     old.perform(RemoveDocument(WF))
-    yield "the document is gone", old, "its document no longer exists"
+    yield "the document is gone", old, "its data store no longer exists"
     old = Old()
     old.perform(PutBlob(WF, "dag/d", b"nonsense"))
     yield "the definition is damaged", old, "submit it again"

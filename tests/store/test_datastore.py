@@ -89,7 +89,7 @@ def test_password_file_may_be_utf16_with_crlf(tmp_path: Path) -> None:
 
 
 def test_datastore_raises_when_config_names_embedded_store() -> None:
-    with pytest.raises(UsageError, match=r"names 'none'; runs in an embedded store have their document at"):
+    with pytest.raises(UsageError, match=r"names 'none'; runs in an embedded store have their data store at"):
         DataStore(**Config().data_store).connect()
 
 

@@ -36,8 +36,8 @@ PLUGIN = Path(__file__).parent / "plugin"
 _PLACE = re.compile(r"(<!-- commands -->\n).*?(<!-- /commands -->)", re.DOTALL)
 
 _ABOUT = """\
-These are all commands of Redis 7.0. *This node* is the node that your program is connected to.
-[commands.json](../tests/suites/commands.json) counts for each command the tests of redis-py that pass and fail here.
+The lists below cover every Redis 7.0 command. *This node* is the node that your program is connected to.
+[commands.json](../tests/suites/commands.json) records how many of redis-py's tests pass and fail for each command.
 """
 
 Counts = dict[str, list[int]]
@@ -92,11 +92,11 @@ def listing() -> str:
             else:
                 same.setdefault(group.replace("-", " ").capitalize(), []).append(name)
     sections = {
-        "As in Redis": [f"**{group}:** {_spelled(names)}" for group, names in same.items()],
-        "With a difference": [f"{_spelled(names)}: {text}" for text, names in different.items()],
-        "Missing": [f"{_spelled(names)}: {text}" for text, names in missing.items()],
+        "Same as in Redis": [f"**{group}:** {_spelled(names)}" for group, names in same.items()],
+        "Supported with differences": [f"{_spelled(names)}: {text}" for text, names in different.items()],
+        "Not supported": [f"{_spelled(names)}: {text}" for text, names in missing.items()],
     }
-    return _ABOUT + "".join(f"\n## {title}\n\n{_as_list(items)}" for title, items in sections.items())
+    return _ABOUT + "".join(f"\n### {title}\n\n{_as_list(items)}" for title, items in sections.items())
 
 
 def _spelled(names: list[str]) -> str:

@@ -200,7 +200,7 @@ def check_what_was_made(page: Page) -> None:
     expect(page.get_by_role("img", name="plot")).to_have_js_property("naturalWidth", 40)
     follow(page, "Files")
     expect(page.get_by_role("row", name=f"1 {EVIL}")).to_be_visible()
-    follow(page, "Document")
+    follow(page, "Data store")
     expect(page.locator("figure")).to_contain_text(f"note{EVIL}")
     follow(page, "Code")
     expect(page.get_by_text("Python", exact=True)).to_be_visible()

@@ -105,7 +105,7 @@ def test_a_client_of_a_page_is_a_client_that_refuses_what_needs_a_node(address: 
             *(lambda: run.record, lambda: run.store.get("key"), lambda: list(run.flows()), lambda: list(run.events())),
         ]
         for use in uses:
-            with pytest.raises(UsageError, match="a client of a page cannot do this"):
+            with pytest.raises(UsageError, match="a client of a dashboard cannot do this"):
                 use()
     assert remote.is_closed
 
@@ -121,7 +121,7 @@ def test_an_async_client_uses_a_page(address: str) -> None:
             assert "gpu" in await waiting.reason()
             with pytest.raises(WaitTimeout):
                 await waiting.wait(0.01)
-            with pytest.raises(UsageError, match="a client of a page cannot do this"):
+            with pytest.raises(UsageError, match="a client of a dashboard cannot do this"):
                 remote.submit(abs, 1)
 
     asyncio.run(main())

@@ -102,9 +102,11 @@ def _check(site: "WebSettings", port: int) -> None:
 
     scheme, name, _ = origin_of(site.url.replace("{port}", "1"))
     if site.url and (scheme not in ("http", "https") or not name or re.search("[?#]|//[^/]*@", site.url)):
-        raise UsageError("--url is the address of the page in a browser, such as https://lab.example.org/meshflow/")
+        raise UsageError(
+            "--url is the address of the dashboard in a browser, such as https://lab.example.org/meshflow/"
+        )
     if site.url and re.match(r"/api(/v1(/|$)|/?$)", urlsplit(site.url).path):
-        raise UsageError("the page has its own /api/v1, so its --url needs another path, such as /meshflow/")
+        raise UsageError("the dashboard has its own /api/v1, so its --url needs another path, such as /meshflow/")
     for host in site.hosts:
         if "/" in host or "*" in host or origin_of(f"//{bracketed(host)}")[2] is not None:
             raise UsageError(f"--host is one name without a port, not {host!r}; see --port, and --url for a proxy")
@@ -112,9 +114,9 @@ def _check(site: "WebSettings", port: int) -> None:
     public = next((host for host in names if not is_local(host)), None)
     if public is not None and not site.certificate and not site.url:
         raise UsageError(
-            f"others can reach {public!r}, so the page needs --certificate and --private-key there; without them, "
-            f"leave out --host and reach the page by SSH: ssh -L {port}:127.0.0.1:{port} THIS-HOST. Behind a proxy, "
-            "give its address as --url; in a container, use --bind 0.0.0.0"
+            f"others can reach {public!r}, so the dashboard needs --certificate and --private-key there; without them, "
+            f"leave out --host and reach the dashboard by SSH: ssh -L {port}:127.0.0.1:{port} THIS-HOST. "
+            "Behind a proxy, give its address as --url; in a container, use --bind 0.0.0.0"
         )
     if site.private_key and not site.certificate:
         raise UsageError("--private-key needs --certificate")
@@ -125,7 +127,7 @@ def _check(site: "WebSettings", port: int) -> None:
         except OSError as problem:
             files = " and ".join(filter(None, (site.certificate, site.private_key)))
             raise UsageError(
-                f"the page needs a certificate and its --private-key in PEM, without a passphrase; {files}: "
+                f"the dashboard needs a certificate and its --private-key in PEM, without a passphrase; {files}: "
                 f"{getattr(problem, 'reason', None) or problem.strerror}"
             ) from None
 
@@ -139,7 +141,7 @@ def _announce(site: "WebSettings", port: int, token: str, mesh: str, how_to_end:
     address = f"{site.url.rstrip('/')}/" if site.url else address
     whole = f"{address}?{TOKEN_NAME if site.url else 'token'}={token}" if token else address
     is_logged = bool(site.token_file) and not sys.stderr.isatty()  # A token that lasts must not end up in a log.
-    hint(f"the page of mesh {mesh!r}: {address if is_logged else whole}{how_to_end}")
+    hint(f"the dashboard of mesh {mesh!r}: {address if is_logged else whole}{how_to_end}")
     if is_logged:
         hint(f"open it once with ?{TOKEN_NAME}= and the token in {site.token_file}")
     if site.url:
@@ -155,4 +157,4 @@ def _listen(host: str, port: int) -> socket.socket:
     except (OSError, UnicodeError) as problem:
         why = getattr(problem, "strerror", None) or problem
         remedy = "choose a --port" if "in use" in str(why) or "denied" in str(why) else "give its address as --bind"
-        raise UsageError(f"the page cannot be served at {host}:{port}: {why}; {remedy}") from None
+        raise UsageError(f"the dashboard cannot be served at {host}:{port}: {why}; {remedy}") from None

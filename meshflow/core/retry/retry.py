@@ -578,7 +578,7 @@ class Retry:
             yield from self._ask(SetFields(self._new, "data", dict(revision.changed)))
         if not exists:
             raise self._refusal(
-                "its document no longer exists, with the data that its tasks have stored "
+                "its data store no longer exists, with the data that its tasks have stored "
                 f"(it was removed); {restart_advice(self._old)}"
             )
 

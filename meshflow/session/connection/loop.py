@@ -769,7 +769,7 @@ class ClientLoop:
 
     def _about_guests(self, constraints: Constraints) -> str:
         matters = constraints.needs_permanent_node and any(each.is_guest or each.pools for each in self._members)
-        return "; guests get a call with at_most_once only if it has a duration" if matters else ""
+        return "; ephemeral nodes get a call with at_most_once only if it has a duration" if matters else ""
 
 
 class Wakeup:

@@ -164,7 +164,7 @@ class RunHandle:
 
     @property
     def store(self) -> "DataStoreDocument":
-        """The document of the run, with the data that its tasks have stored. After the run has completed, it exists
+        """The data store of the run, with the data that its tasks have stored. After the run has completed, it exists
         only if `keep_data` was set."""
         from meshflow.models.datastore import DataStoreDocument
 

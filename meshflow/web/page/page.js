@@ -81,7 +81,7 @@ function ask(path, body) {
 async function request(path, body) {
   if (kept) return keptAnswer(path);
   const options = body === undefined ? {} : { method: "POST", headers: { "X-MeshFlow": "1", "Content-Type": "application/json" }, body: JSON.stringify(body) };
-  const answer = await fetch(`${api}/${path}`, options).catch(() => { throw Object.assign(new Error("the page's server does not answer"), { isAway: true }); });
+  const answer = await fetch(`${api}/${path}`, options).catch(() => { throw Object.assign(new Error("the dashboard's server does not answer"), { isAway: true }); });
   const content = await answer.text().then(parsed).catch(() => ({ message: `the server has answered ${answer.status}` }));
   if (!answer.ok) throw Object.assign(new Error(content.message), content, { isAway: answer.status === 503 });
   return content;
@@ -273,7 +273,7 @@ const places = {
         kept ? null : h("span", { class: "actions" }, run.ended_at ? act("retry", () => retry(run)) : [act(hold, () => atOnce(`runs/${run.id}/${hold}`)), act("stop", () => end(run, "stop")), act("cancel", () => end(run, "cancel"))],
           h("a", { class: "button", href: `${api}/runs/${run.id}/report`, download: true, title: `meshflow report ${short(run)}` }, "Report"))),
       h("div", { class: "split", "data-key": run.id },
-        block("sheet", h("nav", { class: "tabs", "aria-label": "Views of the run" }, Object.keys(views).map(name => h("a", { href: `#${here({ show: name === "overview" ? "" : name, file: "", line: "" })}`, "aria-current": name === shown && "page" }, capital(name)))),
+        block("sheet", h("nav", { class: "tabs", "aria-label": "Views of the run" }, Object.keys(views).map(name => h("a", { href: `#${here({ show: name === "overview" ? "" : name, file: "", line: "" })}`, "aria-current": name === shown && "page" }, name === "document" ? "Data store" : capital(name)))),
           h("div", { "data-key": shown }, left)),
         h("div", { class: "side", "data-key": `${dag}/${task}` }, !kept && run.waits_for.map(name => sendForm(run, name)), right)),
     ];
@@ -400,7 +400,7 @@ const views = {
   files: run => whenRead(madeBy(run), made => [drawNotebooks(made.notebooks), drawFiles(made.files), made.files.total || made.notebooks.items.length ? null : soft("No completed step has declared files as its outputs."), unread(made), runCommand("files", run)]),
 
   document: run => whenRead(madeBy(run), made => made.document.length ? made.document.map(drawPart)
-    : soft("The document has the data that tasks keep with store.set(). It is empty, or was removed when the run completed; submit with --keep-data to keep it.")),
+    : soft("The data store holds what tasks save with store.set(). It is empty, or was removed when the run completed; submit with --keep-data to keep it.")),
 
   async code(run, query) {
     const found = await ask(`runs/${run.id}/code`), wanted = query.get("file") || "";
