@@ -29,6 +29,7 @@ LONG_QUESTIONS = (
     "replicas",
     "scheduling_sizes",
     "short_tasks",
+    "watch_cost",
 )
 """Each takes longer than all others together, so they have to be named."""
 

@@ -9,24 +9,24 @@ at once if its node was suspended. They are written together with a record that 
 
 import logging
 import os
-import subprocess
 import sys
-import tempfile
 import time
 import traceback
 from abc import ABC, abstractmethod
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import closing, suppress
 from dataclasses import replace
 from datetime import date
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
+from meshflow.core.upkeep.schedules import definitions_marker
 from meshflow.core.upkeep.watches import SHARED
 from meshflow.dependencies.observer import observer
 from meshflow.errors import MeshflowError, StoreUnavailable, UsageError, WorkflowError
-from meshflow.ids import RunId, dag_run_id
-from meshflow.interpreter.process_environment import REMOVED
+from meshflow.ids import RunId
+from meshflow.interpreter import library_settings, misfit
+from meshflow.interpreter.process_environment import REMOVED, is_package_importing
 from meshflow.interpreter.variable_reads import replay_variables
 from meshflow.models.action import Action
 from meshflow.models.dag import Dag
@@ -41,27 +41,26 @@ from meshflow.models.workflow_function import WorkflowFunction
 from meshflow.packing.environments import Environments, packing_with
 from meshflow.packing.relative_paths import working_in
 from meshflow.packing.submission import CodeSource, Recipe, Submission, pack, pack_dag
-from meshflow.pickling import pickler
+from meshflow.pickling import manager_proxies, pickler
+from meshflow.processes.runner.import_log import ImportLog
 from meshflow.protocol import catalog, wire
 from meshflow.protocol.catalog import DEFINITIONS
 from meshflow.protocol.dependencies import INCIDENTAL, Dependency, Kind, decode
 from meshflow.protocol.graph import LOADER, WorkflowSpec
 from meshflow.protocol.parts import DATA
-from meshflow.protocol.profile import profile_of
-from meshflow.protocol.requests import GetBlob, PutBlob, Refused, Request, SetFields
-from meshflow.session.connection.mesh import NoMesh
+from meshflow.protocol.profile import Profile, profile_of
+from meshflow.protocol.requests import Answer, GetBlob, PutBlob, Refused, Request, SetFields
+from meshflow.session.connection.mesh import Mesh, NoMesh
+from meshflow.session.connection.task_slot import is_task_process
 from meshflow.session.runs.data import save_data
 from meshflow.session.runs.placement import placed_like
 from meshflow.session.runs.session import Session
-from meshflow.sources.importer import Origin, activate
+from meshflow.sources import importer, profiling
 from meshflow.sources.script import current_folder
 from meshflow.sources.snapshot import Snapshot
 from meshflow.sources.stored_script import StoredScript
 from meshflow.tasks.script_selection import with_possible_scripts
 from meshflow.volumes import run_folders
-
-_DEFINITIONS = RunId("definitions")
-"""The parent in the records which say that a run has its definitions. No run has this id, so no list shows them."""
 
 _MAX_INLINE_BYTES = 32 * 1024 * 1024
 """Larger definitions are sent before their record, so that they fit into messages."""
@@ -70,7 +69,7 @@ _RETRY_DELAY_S = 1.0
 _TODAY_DAYS = 1
 """A date that is this near to today was probably computed from the clock."""
 
-_START = "import sys; sys.path[:] = sys.argv[2:]; from meshflow.client.load_task import main; main(sys.argv[1])"
+_WARM_UP = "meshflow.client.load_warm_up"
 
 _log = logging.getLogger(__name__)
 
@@ -114,13 +113,18 @@ def with_loader(
     # It imports the script, which needs the packages of the submitter, whatever those of the tasks are.
     with packing_with(submission.environments if spec.environment in (HERE, NODE) else Environments()):
         packed = pack_dag(spec.name, Dag(LOADER, queue=spec.dag_queues[0], schema={task: None}), code=code)
-    (loader,), software = packed.dags.values(), profile_of(next(iter(submission.dags.values())).spec.profile).software
-    profile = replace(profile_of(loader.spec.profile), software=software).encoded()
+    (loader,), of_tasks = packed.dags.values(), profile_of(next(iter(submission.dags.values())).spec.profile)
+    profile = replace(profile_of(loader.spec.profile), software=of_tasks.software)
+    others = loader.spec.other_profiles
+    if isinstance(task, LoadScript):
+        profile = task._with_imports(profile, of_tasks)
+        others = tuple((task._with_imports(profile_of(each), of_tasks).encoded(), codes) for each, codes in others)
+    loader = replace(loader, spec=replace(loader.spec, result="", profile=profile.encoded(), other_profiles=others))
     spec = replace(spec, dags=(*spec.dags, LOADER), dag_queues=(*spec.dag_queues, spec.dag_queues[0]), loader=LOADER)
     return replace(
         submission,
         spec=spec,
-        dags={LOADER: replace(loader, spec=replace(loader.spec, result="", profile=profile))},
+        dags={LOADER: loader},
         data={},
     )
 
@@ -174,7 +178,10 @@ class LoadTask(BaseTask, ABC):
             print(f"all runs of this watch write {result.shared_output}, so they run one at a time", file=sys.stderr)
         while True:
             try:
-                with Session() as client:
+                with (
+                    observer.paused(),
+                    closing(_NodeClient(store._store) if is_task_process() else Session()) as client,
+                ):
                     self._store(client, RunId(context.workflow_id), result)
                 return None
             except (NoMesh, StoreUnavailable):
@@ -197,9 +204,9 @@ class LoadTask(BaseTask, ABC):
         if is_relative and not os.path.isdir(self._folder):
             folders.check_used([Dependency(Kind.EXISTS, self._folder)], advice)
 
-    def _store(self, client: Session, run: RunId, result: Submission) -> None:
-        marker = dag_run_id(run, _DEFINITIONS)
-        exists, stored = client.mesh.perform([catalog.load(marker), GetBlob(run, "workflow")])
+    def _store(self, client: "Session | _NodeClient", run: RunId, result: Submission) -> None:
+        marker = definitions_marker(run)
+        exists, stored = client.ask(catalog.load(marker)), client.ask(GetBlob(run, "workflow"))
         if exists or not isinstance(stored, bytes):  # In the second case, the run was removed.
             return
         spec = wire.decode(WorkflowSpec, stored)
@@ -212,10 +219,33 @@ class LoadTask(BaseTask, ABC):
         blobs = {f"dag/{name}": wire.encode(definition) for name, definition in result.dags.items()}
         if sum(map(len, blobs.values())) > _MAX_INLINE_BYTES:
             requests, blobs = [*requests, *(PutBlob(run, key, data) for key, data in blobs.items())], {}
-        creation = DEFINITIONS.put(marker, _DEFINITIONS, None, time.time(), blobs=blobs)
+        creation = DEFINITIONS.put(marker, DEFINITIONS.parent, None, time.time(), blobs=blobs)
         for request in (*requests, creation):
             if isinstance(answer := client.ask(request), Refused):
                 raise WorkflowError(f"workflow {result.spec.name!r} cannot be stored: {answer.reason}")
+
+
+class _LazyMesh:
+    """Has the attributes of a `Mesh`, and connects when the first one is used."""
+
+    session: Session | None = None
+
+    def __getattr__(self, name: str) -> Any:
+        self.session = self.session or Session()
+        return getattr(self.session.mesh, name)
+
+
+class _NodeClient:
+    """Reaches the store through the task's node. A connection to the mesh costs as much as packing a small workflow,
+    and is needed only for folders, pools and large data."""
+
+    def __init__(self, ask: Callable[[Request], Answer]) -> None:
+        self.ask, self._mesh = ask, _LazyMesh()
+        self.mesh = cast(Mesh, self._mesh)
+
+    def close(self) -> None:
+        if self._mesh.session is not None:
+            self._mesh.session.close()
 
 
 def _lacks_folders() -> bool:
@@ -265,8 +295,8 @@ class LoadFunction(LoadTask):
 
 
 class LoadScript(LoadTask):
-    """Runs a script from its beginning. This needs a new process, as with `submit`: the script may set variables before
-    it imports a library, and nothing that it does may stay for the tasks."""
+    """Runs a script from its beginning. The task process is new, because this is the first task of its run, and runs
+    no further task, because nothing that the script does may stay for the tasks."""
 
     def __init__(self, submission: Submission, recipe: Recipe, variables: Mapping[str, str | None], queue: str) -> None:
         super().__init__(submission, recipe, variables, queue)
@@ -283,22 +313,41 @@ class LoadScript(LoadTask):
         with script.import_context():  # They may be objects of its modules.
             self._arguments = pickler.dumps(dict(recipe.arguments))
 
+    def _with_imports(self, profile: Profile, of_tasks: Profile) -> Profile:
+        """The profile with which a fork server imports the script's packages in advance. A package may read variables
+        when it is imported. So if the script computes a variable, each run must make the later imports itself."""
+        if of_tasks.kind and profiling.sets_only_constants(self._path, self._snapshot, of_tasks):
+            modules, kind = of_tasks.modules, profiling.digest(LOADER, of_tasks.kind)
+        else:
+            modules, kind = profiling.leading_imports(self._path, of_tasks.modules), ""
+        variables = {
+            os.fsencode(name): None if text is None else os.fsencode(text) for name, text in self._variables.items()
+        }
+        variables |= of_tasks.variables
+        return replace(
+            profile, modules=(*modules, _WARM_UP), variables=variables, folder=os.fsencode(self._folder), kind=kind
+        )
+
     def _pack(self) -> Submission:
-        # The command names all folders of `sys.path`, and the observer would search them for seconds at each time.
-        # A record is of no use here, because a retry either keeps the definitions or makes them itself.
-        observer.end()
-        snapshot = None if self._snapshot is None else activate(Origin(self._snapshot.name, (), ()))
-        activate(None)
-        with tempfile.NamedTemporaryFile(prefix="meshflow-") as file:
-            given = pickler.dumps((self, "" if snapshot is None else snapshot.folder, _lacks_folders()))
-            code = subprocess.run([sys.executable, "-P", "-c", _START, file.name, *sys.path], input=given).returncode
-            data = file.read()
-        result, record = pickler.loads(data) if data else (f"the process of {self._path} ended with {code}", b"")
-        self._check_reads(record)
-        if isinstance(result, str):
-            raise WorkflowError(result)
-        assert isinstance(result, Submission)
-        return result
+        observer.end()  # A retry needs no record, because it either keeps the definitions or makes them itself.
+        provider = importer.provider
+        folder = str(importer.unpack(self._snapshot.name, provider)) if self._snapshot and provider else ""
+        _remove_task_settings()
+        module_path = [*sys.path]
+        if _lacks_folders():
+            observer.begin()
+        try:
+            return self.pack_in_process(folder)
+        except MeshflowError as problem:
+            if (cause := problem.__cause__) is not None:
+                traceback.print_exception(cause)
+            raise WorkflowError(str(problem)) from None
+        finally:
+            sys.path[:] = module_path
+            observer.forget_imports()  # They have their original paths, but come from the snapshot.
+            record = observer.end()
+            observer.is_full = True  # The tasks of the run get another process.
+            self._check_reads(record)
 
     def pack_in_process(self, folder: str) -> Submission:
         """Load and pack the script in this process. Its snapshot is unpacked in `folder`."""
@@ -312,26 +361,13 @@ class LoadScript(LoadTask):
             return pack(workflow, warm=self._is_warm, base_folder=self._folder, row=self.row)
 
 
-def main(result_path: str) -> None:
-    """The process of a `LoadScript`. It writes the submission, or the text of an error, to this file, with the
-    record of what the script has used."""
-    task, folder, is_observed = pickler.loads(sys.stdin.buffer.read())
-    if is_observed:
-        observer.listen()
-        observer.begin()
-    result: Any
-    try:
-        packed = task.pack_in_process(folder)
-        data = {key: bytes(each) for key, each in packed.data.items()}
-        # The rest belongs to this process.
-        result = Submission(packed.spec, packed.dags, packed.arguments, shared_output=packed.shared_output, data=data)
-        result = replace(result, source=packed.source, folder_uses=packed.folder_uses)
-    except MeshflowError as problem:
-        result = str(problem)
-        if (cause := problem.__cause__) is not None:
-            traceback.print_exception(cause)
-    observer.forget_imports()  # They have their original paths, but come from the snapshot.
-    Path(result_path).write_bytes(pickler.dump_simple((result, observer.end())))
-    for stream in (sys.stdout, sys.stderr):
-        stream.flush()
-    os._exit(0)  # The script may have started threads.
+def _remove_task_settings() -> None:
+    """Let a script find this task process as it would find the process of `submit`."""
+    if is_task_process():
+        logging.root.handlers.clear()  # Otherwise `logging.basicConfig` would do nothing.
+        logging.root.setLevel(logging.WARNING)
+        library_settings.is_import = is_package_importing
+        manager_proxies.runs_tasks = False
+        if _WARM_UP not in profile_of(misfit.profile).modules:
+            # Earlier versions have not checked whether the script prepares its imports, so the node must learn none.
+            sys.meta_path[:] = [each for each in sys.meta_path if not isinstance(each, ImportLog)]

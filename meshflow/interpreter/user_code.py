@@ -28,7 +28,9 @@ def modules() -> list[ModuleType]:
     global _module_cache
     loaded, (known, own) = [*sys.modules.values()], _module_cache
     if len(loaded) != len(known) or not all(map(is_, loaded, known)):  # With pandas and SciPy there are thousands.
-        own = [*filter(is_own, loaded)]
+        # In a fork server, no module is the user's. A forked process then only looks at the further modules.
+        start = 0 if own else [*map(is_, loaded, known), False].index(False)
+        own = [*filter(is_own, loaded[start:])]
         _module_cache = loaded, own
     return own
 

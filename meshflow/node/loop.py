@@ -20,6 +20,7 @@ from meshflow.core.caller.caller_settings import MARGIN_BYTES
 from meshflow.core.membership.membership import MemberFields
 from meshflow.core.membership.relaying import route, unwrap
 from meshflow.core.node import Node
+from meshflow.core.upkeep.schedules import is_request_of_loader
 from meshflow.core.worker import signals
 from meshflow.event_log import log_event, log_problem
 from meshflow.ids import NodeId, is_calls, workflow_of
@@ -581,6 +582,8 @@ class NodeLoop:
     def store_request(self, attempt: Attempt, call: int, request: Request) -> None:
         """A task has sent a request to the store. It may only use the definition, the document and the results of its
         own run, and the cache."""
+        if is_request_of_loader(attempt.run, request):
+            return self._read(attempt, call, request)
         is_for_run = isinstance(request, PutBlob) and request.key.startswith((NOTEBOOKS, DATA))
         is_own = isinstance(request, GetBlob) and request.key.startswith(("workflow", *RESULT_PREFIXES))
         if isinstance(request, GetBlob | PutBlob) and (is_for_run or is_own):

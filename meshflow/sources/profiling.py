@@ -13,10 +13,11 @@ files may change the environment, the profile has no kind, so that nodes learn n
 import ast
 import os
 import sys
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import lru_cache
 from hashlib import blake2b
 from importlib.machinery import PathFinder
+from itertools import takewhile
 from pathlib import Path
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
@@ -156,6 +157,42 @@ def _is_preparation(node: ast.AST, source: Outline) -> bool:
         case ast.Subscript(value=table, ctx=ast.Store() | ast.Del()) | ast.AugAssign(target=table):
             return f".{source.full_name(table)}".endswith(_PREPARED_TABLES)
     return False
+
+
+def sets_only_constants(script: str, snapshot: Snapshot | None, found: Profile) -> bool:
+    """Whether each execution of a script gives its imports the same variables and folder. `found` is the profile of one
+    execution, which also shows the variables that libraries have set for the script."""
+    main = user_code.outline_of(script)
+    sources = [main, *(source for source, _ in _own_sources(main.imported(), snapshot))]
+    constants = [os.fsencode(name) for each in sources for name, text in each.set_variables if text is not None]
+    changes = [
+        node
+        for source in sources
+        for node in source.nodes("env", "chdir", "modules")
+        if _is_preparation(node, source)
+        and not (isinstance(node, ast.Call) and source.full_name(node.func) == "sys.path.insert")
+    ]
+    return len(changes) == len({*constants}) and found.variables.keys() <= {*constants} and not found.folder
+
+
+def leading_imports(script: str, packages: Collection[str]) -> tuple[str, ...]:
+    """Those of the installed modules `packages` that a script imports before any code of the user runs."""
+    source = user_code.outline_of(script)
+    count = 0
+    for statement in source.body():
+        match statement:
+            case ast.Import(names=names):
+                count += len(names)
+            case ast.ImportFrom():
+                count += 1
+            case ast.Expr(value=ast.Constant()):  # A docstring.
+                pass
+            case _:
+                break
+    leading = takewhile(
+        lambda each: each.paths[0] in packages or _is_always_installed(each.paths[0]), source.imports[:count]
+    )
+    return tuple(path for each in leading for path in each.paths if path in packages)
 
 
 def with_packages(found: Profile, names: Iterable[str]) -> Profile:

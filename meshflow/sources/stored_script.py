@@ -16,6 +16,7 @@ from meshflow.interpreter import user_code
 from meshflow.interpreter.loaded_modules import insert_before_installed
 from meshflow.sources import local_modules
 from meshflow.sources.script import Script
+from meshflow.sources.shadowing import pop_shadowed_modules
 from meshflow.sources.snapshot import Snapshot
 
 
@@ -37,6 +38,9 @@ class StoredScript(Script):
             return super()._make_finder()
         finder = StoredModuleFinder(self.folders, self._stored, self.stored_in)
         finder.extend_path()
+        # The fork server may have imported packages with the names of the user's modules.
+        names = [inside.split("/")[1] for inside, path in self._stored.paths.items() if path != str(self.path)]
+        pop_shadowed_modules(str(self.path), finder.roots, names=names)
         user_code.stored_copies = finder.copies
         return finder
 

@@ -22,15 +22,25 @@ from typing import Protocol
 from meshflow.core.dispatch.placement import owner_of
 from meshflow.core.run.provenance import instant
 from meshflow.errors import MeshflowError
-from meshflow.ids import NodeId, RunId
+from meshflow.ids import NodeId, RunId, dag_run_id, dag_run_name, workflow_of
 from meshflow.protocol.asks import OverlapCheck, PendingAsks, ScheduledCreation, ScheduleScan
-from meshflow.protocol.catalog import POOLS, SCHEDULES, Entry, Recurring, run_record
+from meshflow.protocol.catalog import DEFINITIONS, POOLS, SCHEDULES, Entry, Recurring, run_record
 from meshflow.protocol.effects import Effect, Emit, Send
 from meshflow.protocol.events import StoreProblem
+from meshflow.protocol.graph import LOADER
 from meshflow.protocol.member import Member
 from meshflow.protocol.messages import RunOpen
 from meshflow.protocol.records import Missed, RunRecord, Schedule
-from meshflow.protocol.requests import CopyBlob, CopyDocument, CreateScheduled, LoadRun, SetFields
+from meshflow.protocol.requests import (
+    CopyBlob,
+    CopyDocument,
+    CreateRun,
+    CreateScheduled,
+    LoadRun,
+    PutBlob,
+    Request,
+    SetFields,
+)
 from meshflow.protocol.structs import replace
 
 _SCAN_S = 5.0
@@ -74,6 +84,23 @@ def last_run(entry: Entry[Recurring]) -> RunId:
 def meta_of(record: RunRecord) -> dict[str, object]:
     """The `meta` section in the document of a new run."""
     return {"name": record.name, "queue": record.queue, "start_time": instant(record.created_at)}
+
+
+def definitions_marker(run: RunId) -> RunId:
+    """The id of the record which says that the loader of this workflow run has stored the dags."""
+    return dag_run_id(run, DEFINITIONS.parent)
+
+
+def is_request_of_loader(dag_run: RunId, request: Request) -> bool:
+    """Whether a task of this dag run is a loader, and needs the request to store the dags of its own run."""
+    match request:
+        case PutBlob(run=run):
+            is_own = run == workflow_of(dag_run)
+        case LoadRun(run=run) | CreateRun(record=RunRecord(run=run)):
+            is_own = run == definitions_marker(workflow_of(dag_run))
+        case _:
+            return False
+    return is_own and dag_run_name(dag_run).rpartition(":")[0] == LOADER
 
 
 def definition_keys(entry: Entry[Recurring]) -> list[str]:

@@ -51,7 +51,18 @@ from meshflow.protocol.messages import Completed, Finished, Output, Returned
 from meshflow.protocol.outcome_adapter import with_outcome
 from meshflow.protocol.outcomes import Cause, ErrorInfo, ErrorKind, Outcome
 from meshflow.protocol.records import State, Usage, Value
-from meshflow.protocol.requests import Answer, ExtendField, GetBlob, GetField, PutBlob, Request, SetFields, WriteOutput
+from meshflow.protocol.requests import (
+    Answer,
+    CreateRun,
+    ExtendField,
+    GetBlob,
+    GetField,
+    LoadRun,
+    PutBlob,
+    Request,
+    SetFields,
+    WriteOutput,
+)
 from meshflow.protocol.resources import MEMORY, amounts_of
 from meshflow.protocol.software import Fit
 from meshflow.protocol.structs import replace
@@ -75,8 +86,9 @@ _NODE_STOPPED = Outcome(Cause.KILLED, "the node was stopped")
 
 _END_STATES = (State.COMPLETED, State.STOPPED, State.ABORTED, State.FAILED, State.QUEUED, State.SKIPPED)
 
-TaskRequest = GetField | SetFields | ExtendField | GetBlob | PutBlob
-"""The requests that a task may send to a store. The blobs are those of the result cache."""
+TaskRequest = GetField | SetFields | ExtendField | GetBlob | PutBlob | LoadRun | CreateRun
+"""The requests that a task may send to a store. The blobs are those of the result cache. Only the loader of a
+scheduled run may use a record."""
 
 
 class SupervisorEvents(Protocol):
