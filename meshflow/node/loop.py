@@ -61,7 +61,7 @@ from meshflow.protocol.effects import (
 )
 from meshflow.protocol.events import MemberJoined, MemberUpdated, RunFinished
 from meshflow.protocol.inspection_messages import AskInspection
-from meshflow.protocol.jobs import Job
+from meshflow.protocol.jobs import ChainJob, Job
 from meshflow.protocol.key_messages import AskKeys, UseKeys
 from meshflow.protocol.keys import RESULT_PREFIXES, value_key
 from meshflow.protocol.member import NO_STORE, STARVED
@@ -100,6 +100,13 @@ if TYPE_CHECKING:
 
 _RECEIVE_LIMIT = 256
 """The maximum number of messages in one turn, so that timers and task processes are not delayed."""
+
+_CHAIN_BYTES = 250_000_000
+"""The most that the tasks of a chain may pass on in large values. A task process does not wait for its node, so all
+these values may be in memory together."""
+
+_PASSED_S = 0.01
+"""The end of a task whose chain continues frees no slot. So it waits this long for a turn that is due anyway."""
 
 _POLL_S = 1.0
 """The pause between two rounds of `pollers`, which share a timer. A key that was removed by hand is out of use within 2
@@ -444,16 +451,23 @@ class NodeLoop:
         """Fetch the large inputs of a job, then run it."""
         if job.needs:
             self._limit_shelf()
+        room_bytes = 0
+        if isinstance(job, ChainJob):
+            share_bytes = self._shelf.room_bytes // max(1, self.node.membership.me.slots)
+            room_bytes = min(_CHAIN_BYTES, share_bytes, self._max_value_bytes or _CHAIN_BYTES)
         if not job.blobs:
-            self._supervisor.start(job, codes)
+            self._supervisor.start(job, codes, room_bytes=room_bytes)
             return
 
         def fetched(found: Mapping[str, MemoryFile] | MissingInputs) -> None:
-            if job.attempt not in self._fetching:
+            if self._fetching.get(job.attempt) is not job:
                 return
             del self._fetching[job.attempt]
             if not isinstance(found, MissingInputs):
-                self._supervisor.start(job, codes, found)
+                self._supervisor.start(job, codes, found, room_bytes)
+            elif isinstance(job, ChainJob):  # The missing input may be that of a later task.
+                self._return_followers(job)
+                self._start(job.single(0), codes)
             elif found.problem:
                 self._fail(job.attempt, found.problem)
             else:
@@ -461,6 +475,11 @@ class NodeLoop:
 
         self._fetching[job.attempt] = job
         self._blobs.get(job, fetched)
+
+    def _return_followers(self, job: Job) -> None:
+        """Return the later tasks of a chain that has not got its inputs."""
+        for attempt in job.attempts[1:]:
+            self.reported(Returned(attempt))
 
     def _compare(self, to: NodeId, question: AskFit) -> None:
         def answer(fit: Fit) -> None:
@@ -479,14 +498,14 @@ class NodeLoop:
             self._supervisor.halt(attempts)
         returned = [attempt for attempt in attempts if attempt in self._fetching]
         for attempt in returned:
-            del self._fetching[attempt]
+            self._return_followers(self._fetching.pop(attempt))
         for attempt in (*returned, *self._supervisor.recall(attempts)):
             self.node.reported(Returned(attempt), self._now())
         self._wake()
 
     def _kill(self, effect: Kill) -> None:
         if effect.attempt in self._fetching:
-            del self._fetching[effect.attempt]
+            self._return_followers(self._fetching.pop(effect.attempt))
             self._fail(effect.attempt, effect.reason, Cause.KILLED)
         else:
             self._supervisor.kill(effect.attempt, Outcome(Cause.KILLED, effect.reason), effect.grace_s)
@@ -531,6 +550,16 @@ class NodeLoop:
         data, must_store = result or finished.value.inline, self.node.must_store(finished)
         self._stalls.saving[report.attempt] = value_key(report.attempt, persist=persist)
         self._blobs.save_result(finished.attempt, data, saved, persist=persist, must_store=must_store)
+
+    def passed_on(self, finished: Finished, result: MemoryFile | int) -> None:
+        """An attempt has completed with a large result, for which its chain was given room. A result that was not saved
+        is reported like any other, and counts as lost if a further attempt needs it."""
+        key = value_key(finished.attempt, persist=False)
+        if isinstance(result, MemoryFile):
+            self._shelf.put(finished.attempt.run, key, result)
+        value = Value(b"", key, result if isinstance(result, int) else len(result), self.transport.me)
+        self.node.reported(replace(finished, value=value), self._now(), is_saved=isinstance(result, MemoryFile))
+        self._timer.advance(self._now() + _PASSED_S)
 
     def terminated(self, finished: Finished) -> None:
         """Another program has ended a task process with SIGTERM. Service managers and batch systems send this signal to

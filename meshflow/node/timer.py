@@ -27,6 +27,11 @@ class Timer:
             self._at = at
             self._timer = self._loop.call_at(at, self.fire)
 
+    def advance(self, at: float) -> None:
+        """Let the next call come no later than this."""
+        if self._timer is None or at < self._at:
+            self.set(at)
+
     @property
     def late_s(self) -> float:
         """The delay so far, in seconds; 0 if the time has not come."""

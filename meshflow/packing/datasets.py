@@ -6,7 +6,7 @@ from typing import Any
 
 from meshflow.errors import PickleFailed
 from meshflow.models.task_data import RETURNED, MultiTaskData, from_parts, to_parts
-from meshflow.pickling.buffers import LARGE_BYTES, load, pooled_file, to_bytes_or_file
+from meshflow.pickling.buffers import LARGE_BYTES, OutOfBandPickle, load, pooled_file, to_bytes_or_file
 from meshflow.pickling.pickler import (
     MAX_PAYLOAD_BYTES,
     Large,
@@ -84,19 +84,28 @@ def _is_row_with_files(flat: object) -> bool:
     return True
 
 
-def dump_data(data: MultiTaskData, *, move_to: Callable[[int], MemoryFile | None] | None = None) -> bytes | MemoryFile:
+def dump_data(
+    data: MultiTaskData,
+    *,
+    move_to: Callable[[int], MemoryFile | None] | None = None,
+    keep: Callable[[list[bytes], list[Large]], bool] | None = None,
+) -> bytes | MemoryFile:
     """The result of a task as bytes, or as a memory file if it is large. With `move_to`, the memory file may be a
-    `MovingFile`, for which it returns a file of the given size; None: one in memory.
+    `MovingFile`, for which it returns a file of the given size; None: one in memory. `keep` is offered a pickle with
+    large buffers; if it accepts, the result is empty.
 
     Raises:
         PickleFailed: as `dump_inline`.
     """
     simple, movable = _dump_simple(data), None if move_to is None else data
     if simple is None:
-        return to_bytes_or_file(*_dump_parts(data, LARGE_BYTES), pooled_file, movable, move_to)
+        parts, large = _dump_parts(data, LARGE_BYTES)
+        if large and keep is not None and keep(parts, large):
+            return b""
+        return to_bytes_or_file(parts, large, pooled_file, movable, move_to)
     return simple if len(simple) <= LARGE_BYTES else to_bytes_or_file([simple], [], write_memory_file, movable, move_to)
 
 
-def load_data(data: bytes | MemoryFile) -> MultiTaskData:
+def load_data(data: bytes | MemoryFile | OutOfBandPickle) -> MultiTaskData:
     """The data that was passed to `dump_data`. Raises all exceptions of unpickling."""
     return from_parts(load(data))

@@ -4,6 +4,7 @@ Otherwise an array that is given to a thousand calls would be copied a thousand 
 before large data is copied, the files of calls that have not ended are searched for it (`SentFiles`). What is found
 is sent in its file again, and only the rest is copied. So is the file of a huge result, whose arrays become
 arguments. Likewise, a call returns unchanged objects in the file from which they were loaded (`ReceivedFile`).
+Within a process, data needs no file at all (`OriginalBuffers`).
 
 Whether data in a private mapping is unchanged is known to the kernel: it copies each page that is written to, and
 reports which pages it has copied.
@@ -19,18 +20,20 @@ Source: Linux, Documentation/admin-guide/mm/pagemap.rst.
 import io
 import mmap
 import os
+import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import pairwise
 from pickle import PickleBuffer, Pickler
-from typing import NamedTuple
-from weakref import WeakKeyDictionary, WeakValueDictionary, ref
+from typing import Any, NamedTuple
+from weakref import WeakKeyDictionary, WeakValueDictionary, getweakrefcount, ref
 
 from meshflow.pickling import pickler
 from meshflow.pickling.arrays import DeferredCall
 from meshflow.pickling.pickler import Large
 from meshflow.system.buffers import start_of
 from meshflow.system.memory_file import MemoryFile
+from meshflow.system.move import is_inert, owner_of
 
 _ENTRY_BYTES = 8
 _PRESENT, _SWAPPED, _FILE_BACKED = 0x80, 0x40, 0x20
@@ -44,6 +47,10 @@ _UNWRITTEN = bytes(
 """The value of this byte for a page that was never used, and for a page that was only read."""
 
 _SAMPLE_BYTES = 64
+
+_FEW_OBJECTS, _BYTES_PER_OBJECT = 200, 8192
+"""A search for finalizers looks at a few objects, and at one more for so many bytes. More would take longer than a
+copy."""
 
 _MAX_FILES = 16
 """A value uses no more files of others, because each needs a descriptor in every process."""
@@ -165,6 +172,58 @@ class ReceivedFile:
         if mapped is None or start is None or at is None or not start <= at <= start + len(mapped) - len(large):
             return None
         return Span(at - start, len(large), False) if is_unwritten(at, len(large)) else None
+
+
+class OriginalBuffers:
+    """A pickled result whose buffers are still in the memory in which a task has made them. The next task of a chain
+    unpickles the result as usual, but gets this memory, unless anything else could read or change it.
+
+    The caller drops its references to the result and to `large`, and then calls `take`.
+    """
+
+    def __init__(self, parts: Sequence[bytes], large: Sequence[Large], owners: Sequence[object]) -> None:
+        self.pickled = b"".join(parts)
+        self._owners: list[Any] = [
+            bytearray(piece) if owner is None else owner for piece, owner in zip(large, owners, strict=True)
+        ]
+
+    @classmethod
+    def find(cls, parts: Sequence[bytes], large: Sequence[Large], dropped: object) -> "OriginalBuffers | None":
+        """None: most of the data would be copied anyway, or the objects in `dropped` have finalizers, which could
+        change the data."""
+        owners = [*map(_whole_owner, large)]
+        owned_bytes = sum([len(piece) for piece, owner in zip(large, owners, strict=True) if owner is not None])
+        is_worthwhile = 2 * owned_bytes >= sum(map(len, (*parts, *large)))
+        if is_worthwhile and is_inert(dropped, _FEW_OBJECTS + owned_bytes // _BYTES_PER_OBJECT):
+            return cls(parts, large, owners)
+        return None
+
+    def take(self) -> list[Large]:
+        """The buffers, which share no memory with each other or with other objects. Arrays that are still in use are
+        copied."""
+        found: list[Large] = []
+        unshared = [object()]
+        while self._owners:
+            held = [self._owners.pop()]
+            if type(held[0]) is bytes:
+                found.append(held[0])
+            elif sys.getrefcount(held[0]) == sys.getrefcount(unshared[0]) and not getweakrefcount(held[0]):
+                found.append(PickleBuffer(held[0]).raw())
+            else:
+                found.append(memoryview(bytearray(PickleBuffer(held[0]).raw())))
+        return found[::-1]
+
+
+def _whole_owner(piece: Large) -> object:
+    """The piece if it is of type `bytes`, or the writable array that owns exactly its memory; None: there is none."""
+    owner: Any = owner_of(piece)
+    if owner is None or owner is piece:
+        return owner
+    with suppress(BufferError, ValueError):  # NumPy exports no buffer for some layouts and types.
+        whole = PickleBuffer(owner).raw()
+        if len(whole) == len(piece) and not whole.readonly:
+            return owner
+    return None
 
 
 def address_of(buffer: "mmap.mmap | memoryview") -> int | None:

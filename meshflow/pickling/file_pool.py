@@ -76,11 +76,16 @@ class FilePool:
         `fill`."""
         return self._fill(pieces, os.O_RDWR)
 
-    def _fill(self, pieces: Sequence[Large], access: int) -> MemoryFile:
+    def fill_for_chain(self, pieces: Sequence[Large]) -> MemoryFile:
+        """The same as `fill`, for a value that is soon deleted. The files of a chain come back together, and the next
+        chain needs them all, so none is closed for being spare. Raises the exceptions of `fill`."""
+        return self._fill(pieces, os.O_RDONLY, 1.0)
+
+    def _fill(self, pieces: Sequence[Large], access: int, spare_share: float = _SPARE_SHARE) -> MemoryFile:
         size = sum(map(len, pieces))
         if size < MIN_BYTES:
             return write_memory_file(pieces)
-        pooled = self._acquire(size)
+        pooled = self._acquire(size, spare_share)
         if pooled is None:
             pooled = _PooledFile(_create(), size)
             pooled.part(0, 0).append(*pieces)
@@ -101,11 +106,11 @@ class FilePool:
         with suppress(IndexError):  # Another thread was faster.
             self._files.popleft().close()
 
-    def _acquire(self, size: int) -> _PooledFile | None:
+    def _acquire(self, size: int, spare_share: float) -> _PooledFile | None:
         if os.getpid() != self._pid:  # The parent process, from which this one was forked, also fills them.
             self._pid = os.getpid()
             self.clear()
-        found, room_bytes = None, _SPARE_SHARE * self._max_bytes
+        found, room_bytes = None, spare_share * self._max_bytes
         with suppress(IndexError):  # As above.
             for _ in range(len(self._files)):
                 pooled = self._files.popleft()

@@ -47,6 +47,11 @@ class FlatJob(Struct, tag=45):
     is_resumable: bool = False
     folders: tuple[BoundFolder, ...] = ()
     called: CalledAs | None = None
+    maps: tuple[str, ...] = ()
+    more_inputs: tuple[tuple[Input, ...], ...] = ()
+    expects_large: bool = False
+    recomputable: tuple[int, ...] = ()
+    more_number: int = 0
 
 
 _EMPTY: dict[str, Any] = {"workflow": "", "payload": "", "inputs": (), "initial": None}
@@ -70,6 +75,9 @@ def flatten(job: Job) -> FlatJob:
 def job_row(job: Job) -> tuple[Any, ...]:
     """The fields that are written. The last ones are left out if they are empty. Raises as `flatten`."""
     row = msgspec.structs.astuple(flatten(job))  # type: ignore[arg-type]
+    if any(row[-5:]):
+        return row
+    row = row[:-5]
     if row[-1] or row[-2]:
         return row
     return row[:-2] if any(row[-6:]) else row[:-6] if job.needs else row[:-7]

@@ -10,12 +10,14 @@ LeaseJob      a task process for a client on the same host
 
 from functools import lru_cache
 from itertools import takewhile
-from typing import Self
+from typing import Any, Self
 
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.folders import BoundFolder
 from meshflow.protocol.records import Value
 from meshflow.protocol.structs import Struct, replace
+
+_NO_VALUE = Value()
 
 
 class Input(Struct, tag=44):
@@ -164,7 +166,7 @@ class InstanceJob(_DagJob, kw_only=True):
 
 class GroupJob(_DagJob, kw_only=True):
     """The base of packs and chains: several tasks that run one after the other in one process, each as an attempt with
-    the same number and epoch. Their values are inline, and they have no timeout."""
+    the same epoch, and usually the same number. They have no timeout."""
 
     more: tuple[int, ...]
     """The tasks after the first."""
@@ -191,7 +193,7 @@ class GroupJob(_DagJob, kw_only=True):
         """The name of the task of one of its attempts."""
         return self.name if attempt == self.attempt else self.more_names[self.more.index(attempt.task)]
 
-    def single(self, place: int) -> TaskJob:
+    def single(self, place: int) -> "SingleJob":
         """A job for only one of its tasks, with the code and the inputs of the first."""
         attempt = self.attempts[place]
         return TaskJob(
@@ -212,20 +214,20 @@ class GroupJob(_DagJob, kw_only=True):
 
 
 class PackJob(GroupJob, kw_only=True):
-    """Tasks that differ only in their numbers and names (`core/run/packs.py`)."""
+    """Tasks that differ only in their numbers and names (`core/run/packs.py`). Their values are inline."""
 
     @property
     def width(self) -> int:
         """The number of its attempts."""
         return 1 + len(self.more)
 
-    def parts(self, size: int) -> list[Self | TaskJob]:
+    def parts(self, size: int) -> "list[Self | SingleJob]":
         """The same tasks in jobs of about `size` attempts each, at least 1."""
         count = self.width
         size = -(-count // max(1, round(count / max(1, size))))
         return [self] if count <= size else [self._part(at, min(count, at + size)) for at in range(0, count, size)]
 
-    def _part(self, start: int, end: int) -> Self | TaskJob:
+    def _part(self, start: int, end: int) -> "Self | SingleJob":
         if end == start + 1:
             return self.single(start)
         attempt, rest = self.attempts[start], slice(start, end - 1)
@@ -241,11 +243,37 @@ class ChainJob(GroupJob, kw_only=True):
     """The `payload` of each task after the first."""
     transient: tuple[int, ...] = ()
     """The tasks to which `persist` does not apply."""
+    maps: tuple[str, ...] = ()
+    """For each task, including the first: `InstanceJob.mapped`, or an empty name. Empty: no task is an instance."""
+    more_inputs: tuple[tuple[Input, ...], ...] = ()
+    """The inputs of each task after the first. The input with the name of the previous task has no value yet. Empty,
+    for one task or for all: that input is the only one."""
+    expects_large: bool = False
+    """Whether its tasks will probably pass on large values. Such a chain may take longer."""
+    recomputable: tuple[int, ...] = ()
+    """The tasks whose large results the node need not keep while the next task runs."""
+    more_number: int = 0
+    """The number of the attempts after the first; 0: that of the first."""
+
+    @property
+    def attempts(self) -> tuple[Attempt, ...]:
+        """All its attempts, in the order in which they run."""
+        if not self.more_number:
+            return _attempts(self.attempt, self.more)
+        return (self.attempt, *self.attempt._replace(attempt=self.more_number).at(self.more))
 
     @property
     def is_sound(self) -> bool:
-        """Whether each task appears once, and has a name and code."""
-        return super().is_sound and len(self.more_payloads) == len(self.more)
+        """Whether each task appears once, and has a name, code and inputs."""
+        count = len(self.more)
+        has_columns = len(self.maps) in (0, count + 1) and len(self.more_inputs) in (0, count)
+        return super().is_sound and len(self.more_payloads) == count and has_columns
+
+    @property
+    def blobs(self) -> list[Value]:
+        """The values that its tasks need from outside the chain, and that are not inline."""
+        found = [item.value for inputs in (self.inputs, *self.more_inputs) for item in inputs if item.value.blob]
+        return [*found, self.initial] if self.initial and self.initial.blob else found
 
     @property
     def payloads(self) -> tuple[str, ...]:
@@ -256,19 +284,33 @@ class ChainJob(GroupJob, kw_only=True):
         """Whether a large result of one of its attempts is saved in the store at once."""
         return self.persist and attempt.task not in self.transient
 
-    def after(self, previous: TaskJob, place: int, result: Value) -> TaskJob:
+    def single(self, place: int, result: Value = _NO_VALUE) -> "SingleJob":
         """The job for the task at `place`, when the one before it has returned this result."""
-        run, _, number, epoch = self.attempt
-        attempt = Attempt(run, self.more[place - 1], number, epoch)
-        return replace(
-            previous,
-            attempt=attempt,
-            name=self.more_names[place - 1],
-            payload=self.more_payloads[place - 1],
-            inputs=(Input(previous.name, None, result),),
-            initial=None,
-            persist=self.persists(attempt),
-        )
+        attempt, name, payload, inputs = self.attempt, self.name, self.payload, self.inputs
+        if place:
+            attempt = Attempt(attempt.run, self.more[place - 1], self.more_number or attempt.attempt, attempt.epoch)
+            previous = self.more_names[place - 2] if place > 1 else name
+            name, payload = self.more_names[place - 1], self.more_payloads[place - 1]
+            inputs = (Input(previous, None, result),)
+            if self.more_inputs and (given := self.more_inputs[place - 1]):
+                inputs = tuple([replace(item, value=result) if item.task == previous else item for item in given])
+        fields: dict[str, Any] = {
+            "attempt": attempt,
+            "name": name,
+            "queue": self.queue,
+            "profile": self.profile,
+            "refused_grade": self.refused_grade,
+            "workflow": self.workflow,
+            "payload": payload,
+            "inputs": inputs,
+            "persist": self.persists(attempt),
+            "trace": self.trace,
+            "forced": self.forced,
+            "folders": self.folders,
+        }
+        if self.maps and self.maps[place]:
+            return InstanceJob(**fields, mapped=self.maps[place])
+        return TaskJob(**fields, initial=None if place else self.initial)
 
 
 class BatchJob(_Job, kw_only=True):

@@ -43,6 +43,9 @@ _READY_S = 10.0
 _MAX_OBJECTS = 100_000
 """A value of more objects is not searched for finalizers."""
 
+_ATOMS, _CONTAINERS = (str, int, float, bool, type(None)), (list, tuple, dict)
+_DEFINITIONS = (type, ModuleType, FunctionType)
+
 _READY, _GO, _DONE = b"r", b"g", b"\x00"
 
 
@@ -68,10 +71,10 @@ class Move:
         self._owned: dict[int, tuple[list[object], list[_Chunk]]] = {}
         """The objects that own their memory, each alone in a list, and their chunks."""
         os.ftruncate(fileno, sum(map(len, pieces)))
-        private, is_inert, offset = _PrivateMemory(), _is_inert(value), 0
+        private, may_own, offset = _PrivateMemory(), is_inert(value), 0
         others: list[_Chunk] = []
         for piece in pieces:
-            owner = _owner_of(piece) if is_inert else None
+            owner = owner_of(piece) if may_own else None
             later = others if owner is None else self._owned.setdefault(id(owner), ([owner], []))[1]
             for chunk in _chunks(piece, offset):
                 if chunk in private:
@@ -99,32 +102,38 @@ class Move:
                 _write(self._fileno, chunks)
 
 
-def _owner_of(piece: bytes | memoryview) -> object:
+def owner_of(piece: bytes | memoryview) -> object:
     """The array or bytes that the memory of a piece belongs to; None: it belongs to something else."""
     owner: Any = piece.obj if isinstance(piece, memoryview) else piece
     array: Any = getattr(sys.modules.get("numpy"), "ndarray", ())
     while isinstance(owner, array) and owner.base is not None:
-        owner = owner.base
+        owner = owner.base.obj if isinstance(owner.base, memoryview) else owner.base
     return owner if type(owner) is bytes or (type(owner) is array and owner.flags.owndata) else None
 
 
-def _is_inert(value: object) -> bool:
+def is_inert(value: object, max_objects: int = _MAX_OBJECTS) -> bool:
     """Whether it is certain that no code runs when this value is dropped."""
     ahead: list[Any] = [value]
     seen: set[int] = set()
     while ahead:
         each = ahead.pop()
-        if id(each) in seen or isinstance(each, type | ModuleType | FunctionType):
+        if type(each) in _ATOMS or id(each) in seen or isinstance(each, _DEFINITIONS):
             continue
         seen.add(id(each))
-        if hasattr(type(each), "__del__") or any(
-            type(ref) is not weakref.ref or ref.__callback__ for ref in weakref.getweakrefs(each)
-        ):
+        if type(each) not in _CONTAINERS and _has_finalizer(each):
             return False
-        if len(seen) + (len(each) if type(each) in (list, tuple, dict, set) else 0) > _MAX_OBJECTS:
+        max_objects -= len(each) if type(each) in (*_CONTAINERS, set) else 1
+        if max_objects < 0:
             return False
         ahead += gc.get_referents(each)
     return True
+
+
+def _has_finalizer(value: object) -> bool:
+    for reference in weakref.getweakrefs(value):
+        if type(reference) is not weakref.ref or reference.__callback__ is not None:
+            return True
+    return hasattr(type(value), "__del__")
 
 
 class _Fork:

@@ -122,6 +122,11 @@ class Shelf:
         return self.memory_bytes + size_bytes <= self._max_memory_bytes
 
     @property
+    def room_bytes(self) -> int:
+        """The memory that is left for further values."""
+        return max(0, self._max_memory_bytes - self.memory_bytes)
+
+    @property
     def is_full(self) -> bool:
         """Whether the memory limit is exceeded, and the disk accepts no values."""
         return bool(self._disk_problem) and self.memory_bytes > self._max_memory_bytes

@@ -4,15 +4,18 @@ import itertools
 
 import pytest
 
-from meshflow.core.run.chains import ChainLength, followers
+from meshflow.core.run.chains import ChainLength, followers, recomputable
 from meshflow.core.run.dagrun import DagRun
 from meshflow.core.run.packs import expand_packs
 from meshflow.protocol.attempts import Attempt
-from meshflow.protocol.effects import Emit
+from meshflow.protocol.blob_messages import BlobsDone
+from meshflow.protocol.effects import Emit, Send
 from meshflow.protocol.events import ResultDiscarded
+from meshflow.protocol.jobs import Input, InstanceJob
 from meshflow.protocol.messages import Cancel, Completed, Returned
-from meshflow.protocol.records import State, Stop, TaskEnded, TaskStarted
-from tests.core.builders import ANN, BOB, attempt, dag, finished, member, task
+from meshflow.protocol.records import State, Stop, TaskEnded, TaskStarted, Value, ValuesLost
+from meshflow.version import BUILD, OLDEST_BUILD
+from tests.core.builders import ANN, BOB, RUN, attempt, dag, ended, finished, member, task
 from tests.core.driven import DrivenDag
 
 
@@ -177,3 +180,100 @@ def test_chained_results_after_stop_are_ignored() -> None:
     driven.report(done(0, 1, 2))
     assert reported(driven) == [("completed", 0)]
     assert not driven.owner.active
+
+
+# --- maps, further inputs and large values ---
+
+ROWS = (Value(b"row 0"), Value(b"row 1"))
+DARK = Value(b"", "dark", 8_000_000, ANN)
+
+
+def with_nodes(driven: DrivenDag, build: int = BUILD) -> DrivenDag:
+    driven.dispatcher.set_members([member(node, build=build) for node in (ANN, BOB)])
+    driven.begin()
+    driven.queued()
+    return driven
+
+
+def two_maps(build: int = BUILD, more_edges: str = "") -> DrivenDag:
+    """The instances of `a` are 3, which has ended, and 4. Those of `b` are 5 and 6, and are not in the store yet."""
+    spec = dag("a b c", f"a>b b>c {more_edges}", task("a", splits=()), task("b", splits=("a",), follows=("a",)))
+    driven = with_nodes(DrivenDag(spec, ended(0, rows=ROWS), ended(3)), build)
+    driven.hand_out(1)
+    driven.report(finished(attempt(1), rows=ROWS, follows=True, ended_at=1001.001))
+    return driven
+
+
+def with_dark_frame(build: int = BUILD) -> DrivenDag:
+    return with_nodes(DrivenDag(dag("a b c dark", "a>b dark>b b>c"), ended(3, value=DARK)), build)
+
+
+def test_instance_gets_the_same_job_in_a_chain_as_alone() -> None:
+    chained, alone = two_maps(), two_maps(OLDEST_BUILD)
+    chained.write()
+    alone.write()
+    chain, first = chained.job(4), alone.job(4)
+    alone.report(finished(attempt(4)), first=2)
+    assert isinstance(first, InstanceJob), "an older node gets no such chain"
+    assert (chain.single(0), chain.single(1, Value(b"result"))) == (first, alone.job(6))
+
+
+def test_instance_is_not_chained_before_its_number_is_in_the_store() -> None:
+    assert two_maps().job(4).attempts == (attempt(4),)
+
+
+@pytest.mark.parametrize(("node", "build", "count"), [(ANN, BUILD, 3), (BOB, BUILD, 1), (ANN, OLDEST_BUILD, 1)])
+def test_task_with_further_large_input_is_chained_only_where_that_input_is(node, build: int, count: int) -> None:
+    assert len(with_dark_frame(build).job(0, node).attempts) == count
+
+
+def test_results_of_a_chain_are_discarded_after_the_loss_of_a_further_input() -> None:
+    driven = with_dark_frame()
+    driven.hand_out(0)
+    driven.owner.scheduler.record(ValuesLost((3,)))
+    driven.report(done(0, 1))
+    driven.report(finished(*driven.hand_out(3, to=BOB)), by=BOB)
+    assert driven.hand_out(1, to=BOB) == [attempt(1, 2)]
+    driven.report(finished(attempt(1, 2)), by=BOB, first=2)
+    assert driven.hand_out(2) == [attempt(2, 2)]
+    assert driven.report(done(2), first=2) == [Emit(ResultDiscarded(*attempt(2), ANN))]
+
+
+def test_followers_of_an_attempt_that_is_taken_back_no_longer_count() -> None:
+    driven = in_a_row()
+    driven.hand_out(0)
+    driven.owner._attempts.take_back([0], "it was stuck")
+    assert not driven.owner.active
+
+
+@pytest.mark.parametrize("state", [State.COMPLETED, State.FAILED])
+def test_passed_value_is_deleted_without_waiting_for_the_log_if_its_reader_completes(state: State) -> None:
+    driven = in_a_row(2)
+    driven.hand_out(0)
+    effects = driven.report(finished(attempt(0), value=DARK), finished(attempt(1), state))
+    assert (Send(ANN, BlobsDone(RUN, ("dark",))) in effects) == (state is State.COMPLETED)
+
+
+def test_result_is_recomputable_only_without_retries_other_readers_and_large_inputs() -> None:
+    run = DagRun(dag("a b c d", "a>b b>c c>d", task("c", retries=1)))
+    assert recomputable(run, range(4), [()] * 4) == (0, 2)
+    assert recomputable(run, range(4), [(), [Input("dark", None, DARK)], (), ()]) == (0,)
+    assert recomputable(two_maps().fold, (4, 6), [()] * 2) == (4,)
+    assert recomputable(two_maps(more_edges="a>c").fold, (4, 6), [()] * 2) == ()
+
+
+@pytest.mark.parametrize(("seconds", "size", "limit"), [(0.05, 0, 0), (0.05, 10**6, 5), (1.0, 10**6, 0)])
+def test_longer_tasks_are_chained_if_they_return_large_values(seconds: float, size: int, limit: int) -> None:
+    length = ChainLength()
+    length.note_duration(seconds, size)
+    assert length.limit == limit
+
+
+@pytest.mark.parametrize(("build", "count"), [(BUILD, 3), (OLDEST_BUILD, 1)])
+def test_returned_chain_is_sent_again_and_its_later_tasks_keep_their_numbers(build: int, count: int) -> None:
+    driven = with_nodes(DrivenDag(dag("a b c", "a>b b>c")), build)
+    driven.report(*map(Returned, driven.job(0).attempts))
+    attempts = driven.job(0).attempts
+    assert attempts == (attempt(0, 2), attempt(1), attempt(2))[:count]
+    assert driven.report(*map(finished, attempts), first=4) == []
+    assert driven.fold.done_count == count

@@ -57,6 +57,8 @@ class SupervisorBench:
         self.ends: dict[Attempt, Finished] = {}
         self.files: dict[Attempt, MemoryFile] = {}
         """Large results, which are in `ends`, too."""
+        self.unsaved: dict[Attempt, int] = {}
+        """The sizes of the large results that only the next task of their chain has got."""
         self._numbers = itertools.count(1)
         self._news = asyncio.Event()
 
@@ -101,6 +103,12 @@ class SupervisorBench:
         assert finished.attempt not in self.ends, "finished twice"
         self.ends[finished.attempt] = finished
         self._news.set()
+
+    def passed_on(self, finished: Finished, result: MemoryFile | int) -> None:
+        """Heard from the executor."""
+        if isinstance(result, int):
+            self.unsaved[finished.attempt] = result
+        self.finished(finished, None if isinstance(result, int) else result)
 
     def terminated(self, finished: Finished) -> None:
         """Heard from the executor."""
@@ -175,7 +183,7 @@ class SupervisorBench:
         self.supervisor.start(job, codes)
         return list(job.attempts)
 
-    def start_chain(self, tasks: Sequence[BaseTask]) -> list[Attempt]:
+    def start_chain(self, tasks: Sequence[BaseTask], room_bytes: int = 0, **fields: Any) -> list[Attempt]:
         """Start tasks of which each gets what the one before it gives, in one job."""
         digests, codes = bundles.pack_tasks(tasks)
         number = next(self._numbers)
@@ -190,8 +198,9 @@ class SupervisorBench:
             more=more,
             more_names=tuple(names[1:]),
             more_payloads=tuple(digests[1:]),
+            **fields,
         )
-        self.supervisor.start(job, codes)
+        self.supervisor.start(job, codes, room_bytes=room_bytes)
         return list(job.attempts)
 
     def start_alike(self, tasks: Sequence[BaseTask]) -> list[Attempt]:

@@ -96,8 +96,7 @@ def test_the_parts_of_a_pack_have_each_task_once_with_its_name(size: int) -> Non
 
 def test_each_task_of_a_chain_has_its_own_code_input_and_persistence() -> None:
     chain = ChainJob(**OF_GROUP, more_payloads=("d2", "d3"), transient=(4,))
-    second = chain.after(first := chain.single(0), 1, Value(b"1"))
-    third = chain.after(second, 2, Value(b"2"))
+    first, second, third = chain.single(0), chain.single(1, Value(b"1")), chain.single(2, Value(b"2"))
     assert (first.attempt, second.attempt, third.attempt) == chain.attempts
     assert [(job.name, job.payload, job.persist, job.initial) for job in (first, second, third)] == [
         ("fit", "d1", True, INITIAL),

@@ -9,7 +9,7 @@ Invariants:
 """
 
 import math
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from meshflow.ids import NodeId
@@ -34,6 +34,10 @@ class ActiveAttempts:
     its node does not list it yet."""
 
     def __init__(self, lost_s: float) -> None:
+        self.abandoned: dict[int, int] = {}
+        """By task, the number of an attempt in a chain that may have run, although the log lacks its start."""
+        self.returned: dict[int, int] = {}
+        """For tasks that could begin a chain: the number of attempts that were returned before any has run."""
         self._lost_s = lost_s
         self._current: dict[int, _SentJob] = {}
         self._by_node: dict[NodeId, dict[int, None]] = {}
@@ -62,6 +66,10 @@ class ActiveAttempts:
         """The number of current attempts on a node."""
         return len(self._by_node.get(node, ()))
 
+    def count_among(self, tasks: Mapping[int, object], node: NodeId) -> int:
+        """The same, for only these tasks."""
+        return len(self._by_node.get(node, {}).keys() & tasks.keys())
+
     def has(self, node: NodeId) -> bool:
         """Whether the node has any current attempts."""
         return node in self._by_node
@@ -83,6 +91,11 @@ class ActiveAttempts:
         self._by_node.setdefault(node, {}).update(tasks)
         self._contact_at.setdefault(node, now)
 
+    def renumber(self, tasks: Sequence[int], number: int) -> None:
+        """The later tasks of a chain that was just put have attempts with this number."""
+        sent = self._current[tasks[0]]
+        self._current.update(dict.fromkeys(tasks, sent._replace(first=sent.first._replace(attempt=number))))
+
     @property
     def in_flight(self) -> list[tuple[int, NodeId, float]]:
         """(task, node, when the job left) of the current attempts whose job has left."""
@@ -98,6 +111,10 @@ class ActiveAttempts:
         """The task's current attempt, and its node."""
         sent = self._current[task]
         return sent.attempt(task), sent.node
+
+    def is_first(self, task: int) -> bool:
+        """Whether the task's current attempt is the first of its job, or was adopted."""
+        return self._current[task].first.task == task
 
     def sent_at(self, task: int) -> float:
         """When the job of the task's current attempt was sent; infinity: it was not."""

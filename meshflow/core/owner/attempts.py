@@ -42,6 +42,8 @@ class Attempts:
         self._active.put(job.attempt, to, now, job.more if isinstance(job, GroupJob) else (), is_sent=not waits)
         if isinstance(job, ChainJob):
             self._scheduler.states.move(job.more, CHAINED)
+            if job.more_number:
+                self._active.renumber(job.more, job.more_number)
         later = [Send(to, Work((job,), {job.payload: codes[job.payload]}, 0))] if waits else []
         self._scheduler.record(start_entry(job, to), then=later)
 
@@ -123,11 +125,28 @@ class Attempts:
     def take_back(self, tasks: Sequence[int], why: str) -> list[Effect]:
         """End the current attempts of these tasks, through no fault of theirs, and tell their nodes."""
         effects: list[Effect] = []
-        for task in [task for task in tasks if task in self._active]:
+        for task in filter(self._active.__contains__, tasks):
             attempt, node = self._active.get(task)
+            self.abandon_followers(attempt, node)
             effects += self.lose(task, why, is_excused=True)
             self.cancel((attempt,), node)
         return effects
+
+    def abandon_followers(self, attempt: Attempt, node: NodeId) -> None:
+        """The result of an attempt will not count. So neither do the attempts behind it in a chain, which its node may
+        have started with that result."""
+        task, abandoned = attempt.task, list[Attempt]()
+        if task not in self._fold.started_on:
+            self._active.abandoned[task] = attempt.attempt
+        while children := self._fold.first_consumers(task, 1):
+            if self._scheduler.states.codes[task := children[0]] != CHAINED or self._active.get(task)[1] != node:
+                break
+            follower = self._active.get(task)[0]
+            self._active.abandoned[task] = follower.attempt
+            self.remove(task)
+            abandoned.append(follower)
+        if abandoned:
+            self.cancel(tuple(abandoned), node)
 
     def cancel(self, attempts: tuple[Attempt, ...], node: NodeId) -> None:
         """Tell a node to end outdated attempts, once the log says why. Until then, another owner may need them."""

@@ -2,7 +2,8 @@
 which of them must survive the run. Also which node has the files of a task.
 
 Invariants:
-1. A node is told to delete a blob only when the log shows that nobody needs it any more.
+1. A node is told to delete a blob only when the log shows that nobody needs it any more. A blob that was only
+   passed on within a chain does not wait for the log: its node keeps the report of the reader for any later owner.
 2. At the end of the run, every node that has had its blobs is told to delete the remaining ones.
 3. If a run ends without completing, the values that a retry needs are first saved in the store. No node delays this for
    longer than `keep_s` and the time to write the values in parts, and dead nodes do not delay it.
@@ -17,6 +18,7 @@ from meshflow.core.run.lineage import values_to_save
 from meshflow.ids import NO_NODE, NodeId, RunId
 from meshflow.protocol.blob_messages import BlobsDone, BlobsWanted
 from meshflow.protocol.effects import Effect, Send
+from meshflow.protocol.graph import AFTER_SLOT
 from meshflow.protocol.jobs import Input
 from meshflow.protocol.parts import MAX_WHOLE_BYTES
 from meshflow.protocol.records import State, Value
@@ -71,9 +73,10 @@ class BlobTracker:
         self._last = NO_NODE
         """The node that has received the last job."""
 
-    def inputs(self, task: int, members: Container[NodeId]) -> tuple[Input, ...]:
-        """The inputs of the task. If the node with a value is gone, one of the `members` with a copy is named."""
-        inputs = self._fold.inputs(task)
+    def inputs(self, task: int, members: Container[NodeId], previous: int | None = None) -> tuple[Input, ...]:
+        """The inputs of the task. If the node with a value is gone, one of the `members` with a copy is named.
+        `previous` is as in `DagRun.inputs`."""
+        inputs = self._fold.inputs(task, previous=previous)
         return tuple(self._from_copy(item, members) for item in inputs) if self._copies else inputs
 
     def _from_copy(self, item: Input, members: Container[NodeId]) -> Input:
@@ -134,6 +137,26 @@ class BlobTracker:
         twice."""
         if value.holder and self._fold.held.get(task) != value:
             self._discarded.append(value)
+
+    def is_at(self, value: Value, node: NodeId) -> bool:
+        """Whether a node needs no other node to get a value."""
+        return value.holder in (NO_NODE, node) or node in self._copies.get(value.blob, ())
+
+    def passed_to(self, task: int) -> Value | None:
+        """The large input that a task has got within its chain, and that was in no job; None: there is none."""
+        for parent, slot in self._fold.parents(task):
+            value = self._fold.held.get(parent)
+            if value is not None and slot != AFTER_SLOT and value.blob not in self._copies:
+                return value
+        return None
+
+    def drop_passed(self, value: Value, node: NodeId) -> list[Effect]:
+        """The reader of such a value has completed on this node. The task process can fill the file of the value again
+        as soon as the node has deleted the value."""
+        if value.holder != node or not self._fold.take_if_unneeded(value):
+            return []
+        self._nodes[node] = None
+        return [Send(node, BlobsDone(self._run, (value.blob,)))]
 
     def drop(self) -> list[Effect]:
         """The messages to nodes about blobs that are no longer needed. They are sent after the log contains everything

@@ -75,7 +75,7 @@ class DagOwner:
         queueing = TaskQueueing(record.run, fold, dispatcher, placement, blobs, ranking)
         self.scheduler = scheduler = DagScheduler(fold, log, self.active, queueing)
         self._attempts = attempts = Attempts(scheduler, names, settings.max_losses)
-        self._jobs = jobs = JobFactory(fold, blobs, log, record, settings.max_inputs_bytes, placement)
+        self._jobs = jobs = JobFactory(scheduler, blobs, record, settings.max_inputs_bytes, placement)
         self._reports = ReportHandler(scheduler, attempts, placement, dispatcher, blobs, ranking, jobs.chain_length)
         self._takeover = Takeover(scheduler, attempts, self._reports, dispatcher)
         receipts = self._reports.receipts
@@ -150,7 +150,9 @@ class DagOwner:
         return self._ranking.is_long
 
     def count_at(self, node: NodeId) -> int:
-        """The number of its tasks on a node."""
+        """The number of its tasks on a node. Those that wait in long chains need no slots, and do not count."""
+        if self._jobs.chain_length.expects_large:
+            return self.active.count_among(self.fold.started_on, node)
         return self.active.count_at(node)
 
     def slots_in_use(self, waiting: Iterable[int]) -> Counter[str]:

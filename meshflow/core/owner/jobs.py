@@ -1,16 +1,15 @@
 """Creates the jobs for nodes from the tasks of a dag run."""
 
-from collections.abc import Container, Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple, TypedDict
 
 from meshflow.core.dispatch.constraints import requirements
 from meshflow.core.owner.blob_tracker import BlobTracker
-from meshflow.core.owner.large_inputs import LargeInputs
-from meshflow.core.owner.ownership import RunLog
+from meshflow.core.owner.large_inputs import LargeInputs, inputs_bytes
+from meshflow.core.owner.scheduler import DagScheduler
 from meshflow.core.owner.task_placement import TaskPlacement
 from meshflow.core.run.called_jobs import called_job
-from meshflow.core.run.chains import ChainLength, followers
-from meshflow.core.run.dagrun import DagRun
+from meshflow.core.run.chains import ChainLength, followers, recomputable
 from meshflow.ids import NO_NODE, NodeId
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.dependencies import LAST, PROBE, REMAKE
@@ -18,9 +17,16 @@ from meshflow.protocol.folders import BoundFolder
 from meshflow.protocol.graph import ONLY, Names
 from meshflow.protocol.inbox import WAIT_WORD
 from meshflow.protocol.jobs import ChainJob, DagJob, Input, InstanceJob, PackJob, SingleJob, TaskJob
+from meshflow.protocol.member import Member
 from meshflow.protocol.records import RunRecord, Value
 from meshflow.protocol.structs import msgspec
 from meshflow.protocol.task_calls import FIRST_ATTEMPT, MAY_LEND
+
+_MAX_CHAIN_INLINE_BYTES = 256 * 1024
+"""The maximum size of the inputs that a chain has for its later tasks."""
+
+_MAX_CHAIN_BLOB_BYTES = 256 * 1024 * 1024
+"""The maximum size of the large inputs of a chain, because they all stay in memory until its end."""
 
 
 class PreparedJob(NamedTuple):
@@ -35,47 +41,55 @@ class PreparedJob(NamedTuple):
 
 
 class JobFactory:
-    """Creates the jobs of one dag run for the owner with this log."""
+    """Creates the jobs for the dag run of `scheduler`."""
 
     def __init__(
         self,
-        run: DagRun,
+        scheduler: DagScheduler,
         blobs: BlobTracker,
-        log: RunLog,
         record: RunRecord,
         max_inputs_bytes: int,
         placement: TaskPlacement,
     ) -> None:
         self._fits = placement.fits
         self._probes = placement.probes
-        self._run = run
+        self._scheduler, self._placement = scheduler, placement
+        self._run = scheduler.fold
+        self._abandoned, self._returned = scheduler.active.abandoned, scheduler.active.returned
         self._blobs = blobs
-        self._log = log
+        self._log = scheduler.log
         self._workflow, self._trace = record.workflow, record.trace
         self._initial = record.data
-        self._large = LargeInputs(log, max_inputs_bytes)
+        self._large = LargeInputs(self._log, max_inputs_bytes)
         self._to = NO_NODE
         self.chain_length = ChainLength()
 
     def make(
-        self, tasks: Sequence[int], pack_size: int, members: Container[NodeId], to: NodeId
+        self, tasks: Sequence[int], pack_size: int, members: Mapping[NodeId, Member], to: NodeId
     ) -> Iterator[PreparedJob]:
         """The jobs for the next attempts at `tasks` on a node, in packs of up to `pack_size`. `members` are alive."""
         self._to = to
+        if self._abandoned and not self._abandoned.keys().isdisjoint(tasks):
+            pack_size = 1  # The attempts of a pack have one number.
+        if self.chain_length.expects_large and tasks and self._run.only_child(tasks[0]) is not None:
+            pack_size = 1  # A pack would make all its large values before the first one is read.
         for pack in self._run.packs(tasks, pack_size):
             parent_inputs = self._blobs.inputs(pack[0], members)
             inputs = self._large.fit(parent_inputs)
             initial = None if self._run.has_parents(pack[0]) else self._initial
             waits = self._run.tasks.shapes[pack[0]].at_most_once or inputs != parent_inputs
             has_blobs = any(item.value.blob for item in inputs) or (initial is not None and bool(initial.blob))
-            if has_blobs or pack[0] in self._run.calls.callers:
-                yield from (PreparedJob(self._single(task, inputs, initial), parent_inputs, waits) for task in pack)
-            elif len(pack) > 1:
+            is_caller = pack[0] in self._run.calls.callers
+            if len(pack) > 1 and not has_blobs and not is_caller:
                 yield PreparedJob(self._pack(pack, inputs, initial), parent_inputs, waits)
-            elif not waits and (more := followers(self._run, pack[0], self.chain_length.limit)):
-                yield PreparedJob(self._chain(pack[0], more, inputs, initial), parent_inputs, waits)
-            else:
-                yield PreparedJob(self._single(pack[0], inputs, initial), parent_inputs, waits)
+                continue
+            for task in pack:
+                limit = 0 if waits or is_caller else self.chain_length.limit
+                more = followers(self._run, task, limit, self._returned.get(task, 0)) if limit else ()
+                if more and (chain := self._chain(task, more, inputs, initial, members)):
+                    yield PreparedJob(chain, sum(chain.more_inputs, parent_inputs), waits)
+                else:
+                    yield PreparedJob(self._single(task, inputs, initial), parent_inputs, waits)
 
     def _single(self, task: int, inputs: tuple[Input, ...], initial: Value | None) -> SingleJob:
         run = self._run
@@ -97,18 +111,61 @@ class JobFactory:
         fields = self._fields(first, inputs, persist=self._run.tasks.shapes[first].persist)
         return PackJob(**fields, initial=initial, more=more, more_names=self._names(more))
 
-    def _chain(self, first: int, more: tuple[int, ...], inputs: tuple[Input, ...], initial: Value | None) -> ChainJob:
-        shapes = self._run.tasks.shapes
+    def _chain(
+        self,
+        first: int,
+        candidates: Sequence[int],
+        inputs: tuple[Input, ...],
+        initial: Value | None,
+        members: Mapping[NodeId, Member],
+    ) -> ChainJob | None:
+        """The chain with as many of the `candidates` as the node should get now; None: it should get none."""
+        run, shapes = self._run, self._run.tasks.shapes
+        more_inputs = self._later_inputs(first, self._scheduler.chainable(candidates), members)
+        if not more_inputs or first in self._abandoned:
+            return None
+        more = tuple(candidates[: len(more_inputs)])
         transient = tuple([task for task in (first, *more) if not shapes[task].persist])
         persist = len(transient) <= len(more)
-        return ChainJob(
+        may_recompute = self.chain_length.has_many_large
+        chain = ChainJob(
             **self._fields(first, inputs, persist=persist),
             initial=initial,
             more=more,
             more_names=self._names(more),
             more_payloads=tuple([shapes[task].payload for task in more]),
             transient=transient if persist else (),
+            maps=tuple(map(run.mapped_name, (first, *more))) if run.mapped_name(more[-1]) else (),
+            more_inputs=tuple(more_inputs) if any(more_inputs) else (),
+            expects_large=self.chain_length.expects_large,
+            recomputable=recomputable(run, (first, *more), (inputs, *more_inputs)) if may_recompute else (),
+            more_number=0 if run.attempts[more[0]] == run.attempts[first] else run.attempts[more[0]] + 1,
         )
+        if not (blobs := chain.blobs) and not chain.more_inputs and not chain.more_number:
+            return chain
+        is_older = self._to not in members or members[self._to].is_older  # It would ignore all three.
+        blob_bytes = sum({value.blob: value.size_bytes for value in blobs}.values())
+        return None if is_older or blob_bytes > _MAX_CHAIN_BLOB_BYTES else chain
+
+    def _later_inputs(
+        self, previous: int, tasks: Sequence[int], members: Mapping[NodeId, Member]
+    ) -> list[tuple[Input, ...]]:
+        """The `more_inputs` of a chain. They end before a task that should run elsewhere, or has too much input."""
+        found: list[tuple[Input, ...]] = []
+        inline_bytes, may_differ = 0, self._fits.revision or self._placement.differs_by_task
+        for task in tasks:
+            if may_differ and not self._placement.allows(task, self._to):
+                break
+            inputs: tuple[Input, ...] = ()
+            if self._run.parents(task) != [(previous, None)]:
+                inputs = self._blobs.inputs(task, members, previous)
+                inline_bytes += inputs_bytes(inputs)
+                is_local = all(self._blobs.is_at(item.value, self._to) for item in inputs if item.value.blob)
+                if not is_local or inline_bytes > _MAX_CHAIN_INLINE_BYTES:
+                    break
+            found.append(inputs)
+            previous = task
+        return found
 
     def _names(self, tasks: Sequence[int]) -> tuple[str, ...]:
         names = self._run.tasks.names
@@ -128,8 +185,9 @@ class JobFactory:
             own += (MAY_LEND,)
         if spec.wait_name:
             own += (WAIT_WORD + msgspec.json.encode(run.value_waits[task]).decode(),)
+        number = max(run.attempts[task], self._abandoned.get(task, 0)) + 1
         return {
-            "attempt": Attempt(self._log.run, task, run.attempts[task] + 1, self._log.epoch),
+            "attempt": Attempt(self._log.run, task, number, self._log.epoch),
             "name": run.tasks.names[task],
             "queue": spec.queue,
             "profile": (profile := run.profile_of(spec)),

@@ -54,7 +54,7 @@ from meshflow.protocol.blob_messages import BlobsKept, BlobsNeeded
 from meshflow.protocol.effects import Ask, Effect, Emit, Send
 from meshflow.protocol.events import RunClaimed, RunFinished, RunLost
 from meshflow.protocol.graph import DagDefinition, WorkflowSpec
-from meshflow.protocol.jobs import DagJob
+from meshflow.protocol.jobs import ChainJob, DagJob
 from meshflow.protocol.keys import run_of
 from meshflow.protocol.member import Member
 from meshflow.protocol.messages import Forfeited, Owned, Reports, RunOpen, Signal, SignalAnswer, Wanted, Work
@@ -735,6 +735,8 @@ def _messages(
     size_bytes = 0
     for job in jobs:
         more_bytes = len(job.profile) + (inputs_bytes(job.inputs) if job.inputs else 0)
+        if isinstance(job, ChainJob):
+            more_bytes += sum(map(inputs_bytes, job.more_inputs))
         needed: dict[str, bytes] = {}
         if unknown := [digest for digest in job.payloads if digest not in known]:
             known.update(dict.fromkeys(unknown))

@@ -86,7 +86,11 @@ class ReportHandler:
             if self._placement.lacks_folder(task, sender):
                 self._scheduler.requeue_all()
             return self._returned(sender, Returned(attempt), now + RETURN_DELAY_S)
-        if not self._attempts.remove(task):  # The result of the previous task in the chain is invalid.
+        passed = self._blobs.passed_to(task) if self._fold.held and not self._active.is_first(task) else None
+        if not self._attempts.remove(task):  # In its chain, it has got an input that no longer counts.
+            self._blobs.discard(task, report.value)
+            if stop is Stop.NONE:
+                self._attempts.abandon_followers(attempt, sender)
             return [Emit(ResultDiscarded(*attempt, sender))]
         if is_declined(report):
             return self._declined(report)
@@ -100,7 +104,8 @@ class ReportHandler:
         end = finished_entry(report, self._fold, self._attempts.names.get(sender, sender))
         self._ranking.note_end(end)
         if end.state is State.COMPLETED:
-            return self._completed(sender, report, end, now)
+            effects = self._completed(sender, report, end, now)
+            return effects if passed is None else effects + self._blobs.drop_passed(passed, sender)
         if end.state is State.FAILED:
             return self._failed(sender, report, end, now)
         return self._attempts.end(end)
@@ -111,7 +116,7 @@ class ReportHandler:
         return outcome.cause is Cause.UNLOADABLE and self._placement.hand_back(task, sender, outcome.summary)
 
     def _completed(self, sender: NodeId, report: Finished, end: TaskEnded, now: float) -> list[Effect]:
-        self._chain_length.note_duration(end.ended_at - end.started_at)
+        self._chain_length.note_duration(end.ended_at - end.started_at, end.value.size_bytes if end.value.holder else 0)
         caught = next((note.error for note in end.facts.notes if note.error), None) if end.facts else None
         if caught is None:
             self._placement.completed((end.task,), sender, now)
@@ -190,5 +195,8 @@ class ReportHandler:
             self._dispatcher.forget_codes(sender)
         if not self._active.is_current(report.attempt, sender) or not self._attempts.remove(report.attempt.task):
             return []
+        task, number = report.attempt.task, report.attempt.attempt
+        if self._active.returned.get(task, 0) == number - 1 and self._fold.only_child(task) is not None:
+            self._active.returned[task] = number
         end, lost_inputs = returned_entry(report.attempt, report.lacks, self._fold, self._attempts.max_losses)
         return self._attempts.end(end, retry_at, lost_inputs)

@@ -9,7 +9,8 @@ Invariants:
 3. The instances of a mapped task are UNLOGGED until the log has their split, so that a later owner gives them the same
    numbers. The same is true for called tasks.
 4. A later task of a chain (`chains.py`) is CHAINED on its node, and starts when the end of its parent is known. If it
-   is returned or lost earlier, nothing has happened, and its next attempt has the same number.
+   is returned or lost earlier, nothing has happened, and its next attempt has the same number. If it may have
+   run with an invalid input, it is *abandoned*, and its number is not used again.
 """
 
 import math
@@ -231,6 +232,14 @@ class DagScheduler:
         """Hold these tasks, none of which is queued, until the log has all entries so far. That append also proves that
         this node is still the owner."""
         self._barriers.append(_Barrier(self.log.barrier(), tasks if isinstance(tasks, range) else dict.fromkeys(tasks)))
+
+    def chainable(self, tasks: Sequence[int]) -> Sequence[int]:
+        """The first of these tasks that may be sent behind their parents (invariants 3 and 4)."""
+        for place, task in enumerate(tasks):
+            is_unlogged = self._barriers and any(task in barrier.tasks for barrier in self._barriers)
+            if is_unlogged or self.states.codes[task] != UPSTREAM or task in self.active.abandoned:
+                return tasks[:place]
+        return tasks
 
     def release_logged(self) -> None:
         """The log has written another batch."""

@@ -61,6 +61,10 @@ class TaskPlacement:
             found = found._replace(packages=self.fits.packages(self._fold.profile_of(spec), spec.payload))
         return self.folders.constrain(found, task, self._kind(task)) if self.folders else found
 
+    def allows(self, task: int, node: NodeId) -> bool:
+        """Whether the next attempt at a task may run on a node."""
+        return node in self._dispatcher.match(self.constraints(task)).nodes
+
     def candidates(self, task: int) -> list[NodeId]:
         """The healthy nodes that could make a further attempt at a task."""
         if self._fold.tasks.shapes[task].at_most_once or self._fold.stop is not Stop.NONE:

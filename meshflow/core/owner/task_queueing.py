@@ -80,7 +80,9 @@ class TaskQueueing:
 
     def _position(self, task: int) -> _Position:
         spec = self._fold.tasks.shapes[task]
-        priority = self._fold.spec.priority + spec.priority + self._placement.probes.is_due(task)
+        # Until a map is split, its large inputs pile up, and its instances cannot be chained.
+        is_urgent = bool(spec.follows and self._fold.held) or self._placement.probes.is_due(task)
+        priority = self._fold.spec.priority + spec.priority + is_urgent
         home = self._blobs.home(task, len(self._dispatcher.match(requirements(spec.queue)).nodes))
         if (folders := self._placement.folders) and (spec.files or folders.is_loader) and folders.is_served:
             home = max(folders.home(task), home if self._fold.held else (NO_NODE, 0), key=lambda each: each[1])

@@ -2,18 +2,23 @@
 previous one ends.
 
 Without chains, two messages would be sent and three processes would wake up between every two short tasks.
+The instances for one row of consecutive maps form a chain too.
 
 Invariants:
-1. A later task of a chain gets the result of the previous one, and nothing else. It differs from the first task in
+1. A later task of a chain waits only for the previous one, whose only child it is. It differs from the first task in
    nothing that matters to its node, queue or slot.
 2. It starts only if the previous task completed, selected no successors, sent no request to its run, and left its
    process unchanged. Otherwise, or if a task takes long, the remaining tasks are returned, as if they had never been
    sent.
 3. Until the end of the previous task is known, the task has not started as far as the log is concerned.
+4. The node gets a copy of every result, unless the task is `recomputable`. So a task with `retries` gets the same input
+   in each attempt, whatever it has done to that input.
 """
 
+from collections.abc import Sequence
+
 from meshflow.core.run.dagrun import DagRun
-from meshflow.protocol.graph import TaskSpec
+from meshflow.protocol.jobs import Input
 from meshflow.protocol.records import State
 
 _FIRST_LENGTH = 8
@@ -25,6 +30,19 @@ _CHAIN_S = 0.02
 """The maximum work in a chain, in seconds. With a higher value, chains would block slots that other jobs wait for, and
 would have to be divided (`processes/supervisor/split.py`)."""
 
+_LARGE_CHAIN_S = 0.25
+"""The same while tasks return large values. Their readers would be the next tasks on their nodes anyway
+(`order.py`)."""
+
+_LARGE_WINDOW = 32
+"""Large values are expected until this number of tasks in a row have returned small ones."""
+
+_ALWAYS_SAVED_BYTES = 128_000_000
+"""The large results of a run are all saved up to this total. These copies cost little, and most mistakes show early."""
+
+_BYTES_PER_S = 1e9
+"""A large result counts as work at this rate, so that a chain makes no more than a node lets it pass on."""
+
 _SHORTEST_S = 1e-5
 
 
@@ -33,31 +51,63 @@ class ChainLength:
 
     def __init__(self) -> None:
         self.limit = _FIRST_LENGTH
+        self.expects_large = False
+        self.has_many_large = False
+        self._small_count, self._large_bytes = _LARGE_WINDOW, 0
 
-    def note_duration(self, seconds: float) -> None:
-        """Note the duration of a task. It may be nonsense, because clocks are changed."""
-        self.limit = min(2 * self.limit + 1, _MAX_LENGTH, int(_CHAIN_S / max(seconds, _SHORTEST_S)))
+    def note_duration(self, seconds: float, large_bytes: int = 0) -> None:
+        """Note the duration of a task, and the size of its result if that stays on its node. The duration may be
+        nonsense, because clocks are changed."""
+        self._small_count = 0 if large_bytes else self._small_count + 1
+        self.expects_large = self._small_count < _LARGE_WINDOW
+        self._large_bytes += large_bytes
+        self.has_many_large = self._large_bytes >= _ALWAYS_SAVED_BYTES
+        chain_s = _LARGE_CHAIN_S if self.expects_large else _CHAIN_S
+        task_s = max(seconds, large_bytes / _BYTES_PER_S, _SHORTEST_S)
+        self.limit = min(2 * self.limit + 1, _MAX_LENGTH, int(chain_s / task_s))
 
 
-def followers(run: DagRun, task: int, limit: int) -> tuple[int, ...]:
-    """Up to `limit` tasks that can follow `task` in a chain. `task` is about to be sent."""
+def followers(run: DagRun, task: int, limit: int, returned_count: int = 0) -> tuple[int, ...]:
+    """Up to `limit` tasks that can follow `task` in a chain. `task` is about to be sent, and so many of its attempts
+    were returned. After other attempts, a node may still have the followers, whose numbers would be used twice."""
     found: list[int] = []
-    first, number, last = run.tasks.shapes[task], run.attempts[task], task
-    if not _is_plain(first) or task in run.needs.own:
+    first, number = run.tasks.shapes[task], run.attempts[task]
+    if number == returned_count:
+        number = 0
+    if (child := run.only_child(task)) is None or not _is_plain(run, task):
         return ()
     kind = first.queue, first.priority, run.profile_of(first)
-    while len(found) < limit and (child := run.only_child(last)) is not None:
+    while len(found) < limit and child is not None:
         spec = run.tasks.shapes[child]
         is_similar = (spec.queue, spec.priority, run.profile_of(spec)) == kind and child not in run.calls.callers
         if not (
-            is_similar and _is_plain(spec) and run.states[child] is State.WAITING and run.attempts[child] == number
+            is_similar
+            and _is_plain(run, child)
+            and run.states[child] is State.WAITING
+            and run.attempts[child] == number
         ):
             break
         found.append(child)
-        last = child
+        child = run.only_child(child)
     return tuple(found)
 
 
-def _is_plain(spec: TaskSpec) -> bool:
+def recomputable(run: DagRun, tasks: Sequence[int], inputs: Sequence[Sequence[Input]]) -> tuple[int, ...]:
+    """The tasks of a chain, with these inputs, whose large results need no copy. Only the next task reads such a
+    result, and has no retries. If the result is needed after all, only tasks of this chain must run again."""
+    found = []
+    for task, reader, given in zip(tasks, tasks[1:], inputs, strict=False):
+        if any(item.value.holder for item in given):  # It may be deleted before the reader ends.
+            break
+        has_one_reader = run.consumer_count(task) == len({reader, run.mapped_of(reader)})
+        if has_one_reader and not run.tasks.shapes[reader].retries:
+            found.append(task)
+    return tuple(found)
+
+
+def _is_plain(run: DagRun, task: int) -> bool:
+    spec = run.tasks.shapes[task]
+    if task in run.needs.own or spec.is_builtin or (run.spec.reusing and run.mapped_name(task) in run.spec.reusing):
+        return False
     is_special = spec.at_most_once or spec.resumes or spec.always or spec.files or spec.has_files or spec.needs
     return spec.timeout_s is None and not (is_special or spec.limit or spec.wait_name) and spec.splits is None

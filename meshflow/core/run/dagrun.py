@@ -80,6 +80,7 @@ _UNLOCKS = (State.COMPLETED, State.SKIPPED, State.STOPPED)
 _ENDS_RUN = (State.FAILED, State.ABORTED)
 _ORDER_SLOTS = (AFTER_SLOT, AFTER_FILES_SLOT)
 _NO_VALUE = Value()
+_MAX_CHAINED_PARENTS = 16
 _NOT_SELECTED = with_outcome(TaskEnded(0, 0, State.SKIPPED), Outcome(Cause.NOT_SELECTED, "no parent selected it"))
 
 
@@ -262,6 +263,23 @@ class DagRun(TaskGraph):
                 found += [each for each in self.instances(parent)[:most] if not self.states[each].is_final][:1]
         return found
 
+    def only_child(self, task: int) -> int | None:
+        """The only child of a task or instance that has not ended, if the child gets the task's value, and is sure to
+        run as soon as the task has selected it. None: there is no such child."""
+        children = self._children[task]
+        if len(children) != 1 or self._pending_parents[child := children[0]] != 1 or task in self.calls.of_task:
+            return None
+        parents = self._parents[child]
+        slot = self.tasks.names[self._mapped[task]] if task in self._mapped else None
+        if len(parents) > _MAX_CHAINED_PARENTS or (task, slot) not in parents:
+            return None
+        return None if self.missing.causes and self._blocker(child) is not None else child
+
+    def only_parent(self, task: int) -> int | None:
+        """The task whose `only_child` this one is; None: there is no such task."""
+        awaited = self.awaited(task, _MAX_CHAINED_PARENTS)
+        return awaited[0] if len(awaited) == 1 and self.only_child(awaited[0]) == task else None
+
     def ready_rows(self, task: int, lengths: Mapping[int, int]) -> int:
         """How many instances of a mapped task could run if it were split now, as far as this is known. `lengths` are
         those of the lists that tasks have returned."""
@@ -280,10 +298,13 @@ class DagRun(TaskGraph):
             [task for task, pending in enumerate(self._pending_parents) if not pending and states[task] in waits]
         )
 
-    def inputs(self, task: int, of: Collection[str] | None = None, *, so_far: bool = False) -> tuple[Input, ...]:
+    def inputs(
+        self, task: int, of: Collection[str] | None = None, *, so_far: bool = False, previous: int | None = None
+    ) -> tuple[Input, ...]:
         """The results of the parents that were not skipped, in the order of the edges. For an instance, its row comes
         first, with the results of the instances that it follows as items. `of`: only the parents with these names.
-        `so_far`: without the instances that have not ended, for a dry run."""
+        `so_far`: without the instances that have not ended, for a dry run. `previous`: a parent that has not ended, and
+        whose value is left empty."""
         row, followed, missing = self.rows.get(task), self.followed(task), self.missing.causes
         inputs = [] if row is None else [Input(self.mapped_name(task), None, row)]
         for parent, slot in self._parents[task]:
@@ -295,7 +316,8 @@ class DagRun(TaskGraph):
                 value = self.ends[parent].value if parent in self.ends else _NO_VALUE
                 inputs.append(Input(self.tasks.names[parent], slot, value, count=len(self.instances(parent))))
                 continue
-            inputs.append(Input(self.tasks.names[parent], slot, self.ends[parent].value, parent in self._mapped))
+            value = _NO_VALUE if parent == previous else self.ends[parent].value
+            inputs.append(Input(self.tasks.names[parent], slot, value, parent in self._mapped))
             items = [item for item in self.instances(parent) if item not in missing]
             items = [item for item in items if item in self.ends] if so_far else items
             inputs += [Input(self.tasks.names[item], None, self.ends[item].value, is_item=True) for item in items]
@@ -705,6 +727,14 @@ class DagRun(TaskGraph):
         """The values on nodes that are no longer needed. Each is returned only once."""
         unneeded, self._unneeded = self._unneeded, []
         return self.rows.without_needed(unneeded) if self._large_rows else unneeded
+
+    def take_if_unneeded(self, value: Value) -> bool:
+        """As `take_unneeded`, for one value that has no rows in it, directly after the end of its last reader."""
+        for place in range(max(0, len(self._unneeded) - _MAX_CHAINED_PARENTS), len(self._unneeded)):
+            if self._unneeded[place] is value:
+                del self._unneeded[place]
+                return True
+        return False
 
     def _ended_of(self, task: int) -> list[int]:
         """The task, and the instances of a mapped task, if their ends are known."""

@@ -112,16 +112,6 @@ class TaskGraph:
         """Whether the task is not a root."""
         return bool(self._parents[task]) or task in self._mapped or task in self.calls.specs
 
-    def only_child(self, task: int) -> int | None:
-        """The only task that gets the value of this task, if it gets nothing else; None: there is no such task."""
-        children = () if task in self._mapped or task in self.calls.specs else self._children[task]
-        return children[0] if len(children) == 1 and self._parents[children[0]] == [(task, None)] else None
-
-    def only_parent(self, task: int) -> int | None:
-        """The task whose `only_child` this one is; None: there is no such task."""
-        parents = self._parents[task]
-        return parents[0][0] if len(parents) == 1 and self.only_child(parents[0][0]) == task else None
-
     def instances(self, task: int) -> Sequence[int]:
         """The instances of a mapped task that was split."""
         return self._instances.get(task, ())

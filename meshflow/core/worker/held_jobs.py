@@ -7,6 +7,7 @@ from meshflow.core.worker.outbox import Outbox
 from meshflow.ids import NodeId
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.jobs import Job
+from meshflow.protocol.records import Value
 from meshflow.protocol.structs import Struct
 
 NO_OWNER = NodeId("")
@@ -26,6 +27,8 @@ class HeldJob(Struct, frozen=False):
     turn: float = 1.0
     """The number of tasks that a slot runs until this one has ended, including this one."""
     is_cancelled: bool = False
+    last_result: Value | None = None
+    """In a chain: the latest result that has stayed on this node."""
 
 
 class HeldJobs:

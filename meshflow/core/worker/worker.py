@@ -38,7 +38,7 @@ from meshflow.ids import NodeId, RunId, calls_of, is_calls, workflow_of
 from meshflow.protocol.asks import OwnerLookup, PendingAsks
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.effects import AnswerTask, Effect, FetchBlobs, Kill, NotifyStopping, Recall, Resize, Send, Start
-from meshflow.protocol.jobs import Job, LeaseJob, PackJob, TaskJob
+from meshflow.protocol.jobs import ChainJob, Job, LeaseJob, PackJob, TaskJob
 from meshflow.protocol.messages import (
     Booked,
     Completed,
@@ -158,7 +158,9 @@ class Worker:
 
     def blobs_of(self, attempt: Attempt) -> list[Value]:
         """The large inputs of an attempt on this node."""
-        return [] if (held := self._held.get(attempt)) is None else held.job.blobs
+        if (held := self._held.get(attempt)) is None:
+            return []
+        return held.job.blobs if held.last_result is None else [held.last_result]
 
     def owner_of(self, attempt: Attempt) -> NodeId:
         """The owner of an attempt on this node."""
@@ -248,10 +250,10 @@ class Worker:
         return [Kill(held.job.attempt, "interrupted", grace_s) for held in resumable]
 
     def stopping(self, run: RunId) -> list[Effect]:
-        """A dag run was asked to stop. Tell its running tasks."""
-        return [
-            NotifyStopping(attempt) for attempt, held in self._held.items() if held.is_started and attempt.run == run
-        ]
+        """A dag run was asked to stop. Tell its running tasks, and start no further task of its chains."""
+        own = [(attempt, held) for attempt, held in self._held.items() if attempt.run == run]
+        notices = [NotifyStopping(attempt) for attempt, held in own if held.is_started]
+        return [*self._halt([each for each in own if isinstance(each[1].job, ChainJob)]), *notices]
 
     def owned(self, sender: NodeId, run: RunId, epoch: int) -> list[Effect]:
         """`sender` manages the run in `epoch`: everything about the run is sent to it from now on, beginning with the
@@ -300,8 +302,8 @@ class Worker:
         if (held := self._held.get(attempt)) is not None:
             self._report(Output(attempt, chunk), held.owner)
 
-    def finished(self, report: Finished, now: float) -> None:
-        """An attempt has ended, so its slot is free."""
+    def finished(self, report: Finished, now: float, *, is_saved: bool = True) -> None:
+        """An attempt has ended, so its slot is free. `is_saved` is as in `Node.reported`."""
         own_s = report.ended_at - report.started_at
         is_short_step = report.files and own_s < min(BRIEF_S, self._stale_s)  # Otherwise jobs would become stale.
         if (held := self._end((report.attempt,), own_s, now, _FILES_SHARE if is_short_step else 1.0)) is None:
@@ -311,9 +313,11 @@ class Worker:
             report = replace(report, state=State.CANCELLED)
         if report.rows is not None and isinstance(held.job, TaskJob) and any(item.count for item in held.job.inputs):
             report = replace(report, follows=True)
-        if report.value.holder:
+        if report.value.holder and is_saved:
             self._pace.note_result_size(report.value.size_bytes)
             self._is_overfull = True
+        if report.value.holder and isinstance(held.job, ChainJob):
+            held.last_result = report.value
         self._report(report, held.owner)
 
     def completed(self, report: Completed, now: float) -> None:
@@ -332,6 +336,8 @@ class Worker:
         self.done_count += len(ended)
         self._ended_at, self._share = now, share
         turn_s = (now - ended[0].since) / ended[0].turn
+        if isinstance(job := ended[0].job, ChainJob):  # Its tasks take one unit of credit together.
+            own_s *= 1 + len(job.more)
         self._pace.note_duration(turn_s, share * own_s, len(ended), kind_of(ended[0].job))
         return ended[0]
 
@@ -397,9 +403,10 @@ class Worker:
             self._credit.grant(slots - len(self._held), self._prefetch(now), now)
         if self._leases:
             effects += self._shorten_leases()
-        if now >= self._gathers_until(slots):
+        has_signals = now >= self._signals.deadline()  # In a chain, only the reports show that their task has started.
+        if has_signals or now >= self._gathers_until(slots):
             effects.extend(self._send_updates(now))
-        if now >= self._signals.deadline():
+        if has_signals:
             calls = [(self._held.get(call.attempt), call.signal) for call in self._signals.due(now)]
             effects.extend(Send(held.owner, signal) for held, signal in calls if held is not None)
         if now >= self._lookups.deadline():
@@ -469,7 +476,9 @@ class Worker:
 
     def return_jobs_of(self, runs: Container[RunId]) -> list[Effect]:
         """Return every task of these workflow runs that has not started (pause)."""
-        own = [(attempt, held) for attempt, held in self._held.items() if workflow_of(attempt.run) in runs]
+        return self._halt([each for each in self._held.items() if workflow_of(each[0].run) in runs])
+
+    def _halt(self, own: Sequence[tuple[Attempt, HeldJob]]) -> list[Effect]:
         for attempt, held in own:
             if not held.is_started and attempt == held.job.attempt:
                 self._return_job(held)

@@ -48,6 +48,8 @@ class RunTask(Struct):
     """`{blob: (number of the file, offset)}` for the values that are not inline; None: all are inline."""
     kill_grace_s: float = 0.0
     """The time that the node gives a task between SIGTERM and SIGKILL."""
+    room_bytes: int = 0
+    """For a chain: the total size of the large results after which it may continue. The node keeps these at once."""
 
 
 class Reply(Struct):
@@ -95,6 +97,10 @@ class TaskEnded(Struct):
     links: records.Links | None = None
     temporary: records.Temporary | None = None
     inputs: records.RowInputs | None = None
+    continues: bool = False
+    """In a chain: whether the process goes on with the next task."""
+    unsaved_bytes: int = 0
+    """The size of a large result that only that next task gets."""
 
 
 class TasksCompleted(Struct):

@@ -17,7 +17,7 @@ from meshflow.models.task_data import (
 )
 from meshflow.packing.datasets import dump_inline, load_data
 from meshflow.packing.rows import dump_rows, row_data
-from meshflow.pickling.buffers import LARGE_BYTES
+from meshflow.pickling.buffers import LARGE_BYTES, OutOfBandPickle
 from meshflow.processes.runner.cache_client import AttemptEnd
 from meshflow.protocol.graph import AFTER_FILES_SLOT
 from meshflow.protocol.jobs import InstanceJob, SingleJob, TaskJob
@@ -33,13 +33,20 @@ from meshflow.volumes.output_files import OUTPUTS_KEY
 _STORED_BYTES = 16 * 1024 * 1024
 """The rows of a list up to this size are saved with the run. Those of a larger one stay on the node."""
 
+PASSED = Value(blob="passed")
+"""In a chain, this stands for the large result of the previous task."""
 
-def content_of(value: Value, files: dict[str, MemoryFile]) -> bytes | MemoryFile:
-    """The bytes of a value. `files` contains the values that are not inline."""
-    return files[value.blob] if value.blob else value.inline
+Content = bytes | MemoryFile | OutOfBandPickle
 
 
-def input_of(job: SingleJob, name: str, files: dict[str, MemoryFile]) -> MultiTaskData:
+def content_of(value: Value, files: dict[str, MemoryFile], passed: Content = b"") -> Content:
+    """The bytes of a value. `files` contains the values that are not inline, except the one that was `passed`."""
+    if not value.blob:
+        return value.inline
+    return passed if value is PASSED else files[value.blob]
+
+
+def input_of(job: SingleJob, name: str, files: dict[str, MemoryFile], passed: Content = b"") -> MultiTaskData:
     """The input of the task `name` of a job: the data given to its dag run, or the results of its parents."""
     if not isinstance(job, TaskJob):
         given = job.shared_inputs
@@ -50,7 +57,7 @@ def input_of(job: SingleJob, name: str, files: dict[str, MemoryFile]) -> MultiTa
     inputs: list[tuple[str, str | None, MultiTaskData]] = []
     for each in given:
         is_omitted = each.count and not (each.value.inline or each.value.blob)
-        data = empty_map_result() if is_omitted else load_data(content_of(each.value, files))
+        data = empty_map_result() if is_omitted else load_data(content_of(each.value, files, passed))
         if each.is_item:
             append_instance_result(items := inputs[-1][2], data)
             if inputs[-1][1] == AFTER_FILES_SLOT:
@@ -62,11 +69,11 @@ def input_of(job: SingleJob, name: str, files: dict[str, MemoryFile]) -> MultiTa
     return compose(inputs, task_name=name)
 
 
-def bind_row(task: Mappable, job: InstanceJob, files: dict[str, MemoryFile]) -> None:
+def bind_row(task: Mappable, job: InstanceJob, files: dict[str, MemoryFile], passed: Content = b"") -> None:
     """Turn a mapped task into the instance of a job."""
     elements: dict[str | None, MultiTaskData] = {}
     for each in job.elements:
-        elements[each.slot] = elements[each.task] = load_data(content_of(each.value, files))
+        elements[each.slot] = elements[each.task] = load_data(content_of(each.value, files, passed))
     task.bind_instance(job.called.name if job.called else job.name, row_data(job.row, files), elements)
 
 

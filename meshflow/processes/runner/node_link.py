@@ -160,21 +160,23 @@ class NodeLink:
         with self._lock:
             self._send(imported)
 
-    def end(self, ended: TaskEnded, value: MemoryFile | None = None) -> None:
-        """Report the end of the task, which can send no requests afterwards. `value` is its result if that is large."""
+    def end(self, ended: TaskEnded, value: MemoryFile | None = None) -> bool:
+        """Report the end of the task, which can send no requests afterwards. `value` is its result if that is large.
+        Returns whether its chain continues."""
         if value is not None:
             try:
                 packet_queue.send(self._jobs, ended.number, b"", (value.fileno,))
                 ended = replace(ended, file_bytes=len(value))
             except OSError as problem:  # Too many descriptors are on their way.
                 if ended.rows is None:
-                    ended = replace(ended, value=value.flatten())
+                    ended = replace(ended, value=value.flatten(), continues=False)
                 else:
                     outcome = Outcome(Cause.VALUE_UNAVAILABLE, f"its rows cannot be kept: {problem}")
                     ended = replace(ended, state=State.FAILED, rows=None, outcome=outcome)
         with self._lock:
             self._number = 0
             self._send(ended)
+        return ended.continues
 
     def refuse(self, number: int) -> None:
         """Tell the node that this task does not begin."""
@@ -395,7 +397,8 @@ def _memory_files(frame: RunTask, filenos: Sequence[int]) -> dict[str, MemoryFil
     places = frame.places or {}
     sizes = {value.blob: value.size_bytes for value in frame.job.blobs}
     files = [MemoryFile(fileno, 0) for fileno in filenos]
-    return {blob: files[place].part(at, sizes[blob]) for blob, (place, at) in places.items()}
+    # The first task of a chain that was divided comes with the files of the whole chain.
+    return {blob: files[place].part(at, sizes[blob]) for blob, (place, at) in places.items() if blob in sizes}
 
 
 class CacheStore:

@@ -15,6 +15,7 @@ from contextlib import suppress
 from typing import Any
 from weakref import WeakSet
 
+from meshflow.system.memory_file import MemoryFile
 from meshflow.system.process_tree import descriptors
 
 _DESCRIPTORS = "/proc/self/fd"
@@ -99,8 +100,9 @@ def _close_h5py() -> None:
 
 
 def _count() -> int:
+    """The number of descriptors, without those of large values, which come and go with each task."""
     # Since Linux 6.2, the size of the folder is the number of its entries. `os.stat` is observed.
-    return posix.stat(_DESCRIPTORS).st_size or len(os.listdir(_DESCRIPTORS))
+    return (posix.stat(_DESCRIPTORS).st_size or len(os.listdir(_DESCRIPTORS))) - MemoryFile.open_count
 
 
 def _files() -> dict[str, str]:

@@ -43,8 +43,10 @@ from meshflow.models.task_data import MultiTaskData, returned_length
 from meshflow.packing import bundles, datasets
 from meshflow.packing.calls import FORK_S, Terminated, is_retryable
 from meshflow.pickling import buffers, class_states, random_streams
+from meshflow.pickling.buffer_reuse import OriginalBuffers
 from meshflow.pickling.error_copies import pickle_for_caller, pickle_for_log
 from meshflow.pickling.file_pool import reopen
+from meshflow.pickling.pickler import Large
 from meshflow.processes.ipc.fork_requests import ProcessSetup
 from meshflow.processes.ipc.frames import RunTask, TaskEnded, pack, unpack_job
 from meshflow.processes.ipc.pack_results import MAX_VALUE_BYTES
@@ -54,12 +56,12 @@ from meshflow.processes.runner.calls import Callees
 from meshflow.processes.runner.failures import failure_outcome, format_message
 from meshflow.processes.runner.folder_note import NOTE_S, FolderCheck
 from meshflow.processes.runner.import_log import ImportLog
-from meshflow.processes.runner.inputs import bind_row, input_of, split_of
+from meshflow.processes.runner.inputs import PASSED, Content, bind_row, input_of, split_of
 from meshflow.processes.runner.node_link import NodeLink, TaskClient
 from meshflow.processes.runner.open_files import OpenFiles
 from meshflow.processes.runner.reset import ProcessState
 from meshflow.processes.runner.taint import Taint
-from meshflow.protocol.dependencies import LAST, PROBE, REMAKE, UNBUILT
+from meshflow.protocol.dependencies import LAST, PROBE, REMAKE, UNBUILT, Kind, decode
 from meshflow.protocol.jobs import (
     BatchJob,
     ChainJob,
@@ -99,9 +101,17 @@ _MAX_CHAIN_S = 1.0
 """No task of a chain starts later than this after the first one. If the process was stopped, its node may count as dead
 (`membership_settings.py`: never earlier than this), so the tasks run elsewhere."""
 
+_SMALL_CHAIN_S = 0.04
+"""The same after a small result in a chain that expects large ones, because another task may be more urgent."""
+
+_UNSAVED_BYTES_PER_S = 100e6
+"""A result that its chain has made more slowly is always saved, because the copy then hardly matters."""
+
 _FILES_S = 200e-6
 """After a shorter task that has completed, the search for open files would be a notable part of its cost. The next
 longer one finds what it has left."""
+
+_WRITES = (Kind.WROTE, Kind.APPENDED, Kind.SAVED, Kind.SET, Kind.PUSH, Kind.RUN, Kind.UNKNOWN)
 
 _COMPLETED = State.COMPLETED  # Finding a member of an enumeration takes as long as a call.
 
@@ -198,6 +208,12 @@ class TaskRunner:
         """The option of that task."""
         self._is_staged = False
         """Whether the running task works in a folder of its own."""
+        self._followed_chain = 0
+        """The number of the current chain, if its next task waits for the running one; otherwise 0."""
+        self._originals: OriginalBuffers | None = None
+        """The large result for that next task, in place of the value of the running task's end."""
+        self._passed: Content = b""
+        """The large result of the previous task of the chain."""
         if spans.is_on(os.environ) and spans.protocol_of(os.environ) == spans.PROTOCOL:
             self._trace_attempts()
 
@@ -244,7 +260,7 @@ class TaskRunner:
             self._import_log.profile = misfit.profile = frame.job.profile
             if (folders := frame.job.folders if isinstance(frame.job, DagJob) else ()) or run_folders.active:
                 task_folders.begin_job(folders, self._link)
-            is_last = self._run_job(frame.number, frame.job, files)
+            is_last = self._run_job(frame.number, frame.job, files, frame.room_bytes)
             if folders:
                 task_folders.end_job(self._link)
             del files  # Release large values before the next job.
@@ -271,7 +287,7 @@ class TaskRunner:
         self._callees.clear()
         observer.clear_code()
 
-    def _run_job(self, number: int, job: Job, files: _Files) -> bool:
+    def _run_job(self, number: int, job: Job, files: _Files, room_bytes: int) -> bool:
         """Run a job, and report the ends of its attempts. Returns whether the process can take no further job."""
         if job.needs:
             grant.apply(job.needs)
@@ -286,7 +302,7 @@ class TaskRunner:
             case PackJob():
                 return self._run_pack(number, job)
             case ChainJob():
-                return self._run_chain(number, job)
+                return self._run_chain(number, job, files, room_bytes)
             case BatchJob():
                 code = self._codes.pop(job.payload, None)
                 client = TaskClient(self._link, number) if job.needs else None
@@ -316,24 +332,59 @@ class TaskRunner:
                 return True
         return False
 
-    def _run_chain(self, first: int, chain: ChainJob) -> bool:
-        """Run the tasks of a chain. It ends early after a task that has done more than return a small value, and after
-        `_MAX_CHAIN_S`."""
-        job, last = chain.single(0), first + len(chain.more)
+    def _run_chain(self, first: int, chain: ChainJob, files: _Files, room_bytes: int) -> bool:
+        """Run the tasks of a chain. It ends early after a task that has done more than return a value, after a large
+        value that the node cannot keep at once, and after `_MAX_CHAIN_S`."""
+        result, last, records, is_last = Value(), first + len(chain.more), list[bytes](), False
         began_at = time.time()  # Unlike other clocks, it also goes on while the host sleeps.
         for number, name in self._each_task(first, chain):
-            ended, started_at, ended_at, is_last = end = self._run(job, name, number, {})
-            value = None if is_last else _plain_value(ended)
-            may_continue = not self._has_signalled and 0.0 <= ended_at - began_at < _MAX_CHAIN_S
-            is_plain = may_continue if number < last else not ended.length  # A map may wait for this list.
-            if value is None or not is_plain:
-                if number < last:
-                    self._link.refuse(number + 1)  # The node must know this before it learns of the end.
-                return self._report(number, end)
-            self._link.complete(value, started_at, ended_at)
-            if number < last:
-                job = chain.after(job, number + 1 - first, Value(value, size_bytes=len(value)))
-        return False
+            job, self._followed_chain = chain.single(number - first, result), first if number < last else 0
+            ended, started_at, ended_at, is_last = self._run(job, name, number, files)
+            records.append(ended.dependencies)
+            had_large_input, self._passed = result is PASSED, ended.value  # The result may be in the input's memory.
+            size_bytes = len(ended.value) if self._originals is None else self._take_originals(self._originals)
+            if isinstance(self._passed, bytes):
+                result, fits = Value(self._passed, size_bytes=size_bytes), size_bytes <= buffers.LARGE_BYTES
+            else:
+                result, fits = PASSED, size_bytes <= room_bytes and not job.persist
+
+            took_s = ended_at - began_at
+            limit_s = _SMALL_CHAIN_S if chain.expects_large and result is not PASSED else _MAX_CHAIN_S
+            is_in_time = 0.0 <= took_s < limit_s and self._cells[HALT] != first
+            continues = number < last and fits and is_in_time and not (is_last or self._has_signalled)
+            may_wait = continues if number < last else not (is_last or ended.length)  # A map may wait for this list.
+            needs_frame = had_large_input or result is PASSED or (number == first and chain.more_number)
+            if may_wait and not needs_frame and (plain := _plain_value(ended)) is not None:
+                self._link.complete(plain, started_at, ended_at)
+                continue
+
+            continues, unsaved_bytes = continues and _selects_all(ended), 0
+            if isinstance(self._passed, buffers.OutOfBandPickle):
+                is_cheap = job.attempt.task in chain.recomputable and took_s < size_bytes / _UNSAVED_BYTES_PER_S
+                if continues and is_cheap and not any(map(_has_written, records)):
+                    unsaved_bytes = size_bytes
+                else:
+                    ended = replace(ended, value=_saved(self._passed, is_passed=continues))
+                    continues = continues and isinstance(ended.value, MemoryFile)
+            room_bytes -= size_bytes - unsaved_bytes
+            if not self._link.end(*_end_frame(number, ended, started_at, ended_at, is_last, continues, unsaved_bytes)):
+                break
+            self._meter = Meter()
+        self._followed_chain, self._passed = 0, b""
+        return is_last
+
+    def _keep_originals(self, task: BaseTask, data: object, parts: list[bytes], large: list[Large]) -> bool:
+        """Keep a large result in its memory for the next task of the chain. Returns whether this is possible."""
+        if self._cells[HALT] != self._followed_chain and sum(map(len, (*parts, *large))) < buffers.HUGE_BYTES:
+            arguments = [getattr(task, name, None) for name in ("_arguments", "_keywords", "_row")]
+            self._originals = OriginalBuffers.find(parts, large, (data, arguments))
+        return self._originals is not None
+
+    def _take_originals(self, originals: OriginalBuffers) -> int:
+        """Make the kept result the next input, now that its task is gone. Returns the size of the result as a file."""
+        large, self._originals = originals.take(), None
+        self._passed = buffers.OutOfBandPickle(originals.pickled, *large)
+        return sum(map(len, buffers.pieces_of([originals.pickled], large)))
 
     def _each_task(self, first: int, job: GroupJob) -> Iterator[tuple[int, str]]:
         """The number and the name of each task when it begins, until the node wants no more of them started."""
@@ -462,7 +513,7 @@ class TaskRunner:
             return _NO_FOLDER
         if isinstance(task, Mappable) and task.splits is not None and isinstance(job, TaskJob):
             return self._split(task, replace(job, name=name), number, files)
-        client, data = TaskClient(self._link, number), input_of(job, name, files)
+        client, data = TaskClient(self._link, number), input_of(job, name, files, self._passed)
         offer = None
         if job.called and not task._is_wait:  # The owner has chosen the value of a wait.
             from meshflow.processes.runner.offers import Offer  # Most runs have no called tasks.
@@ -512,9 +563,11 @@ class TaskRunner:
         # The slices create plain strings, because a name may be of a class that extends str, such as an enumeration.
         limit = None if action.limit is None else tuple([name[:] for name in action.limit_names or ()])
         length = 0 if type(job) is InstanceJob else returned_length(action.data)
-        value = datasets.dump_data(action.data, move_to=partial(self._link.result_file, job))
+        may_keep = self._followed_chain and entry is None and not job.persist and self._caller is None
+        keep = partial(self._keep_originals, task, action.data) if may_keep else None
+        value = datasets.dump_data(action.data, move_to=partial(self._link.result_file, job), keep=keep)
         if isinstance(value, buffers.MovingFile):
-            del action, raised
+            del action, raised, keep
             value = _moved(value)
         ended = AttemptEnd(
             state, outcome, value, limit, files=task.staged_bytes or None, dependencies=record, length=length
@@ -559,7 +612,7 @@ class TaskRunner:
         observer.record_code(digest, bundle.pop_code())
         self._state.save_path()
         if type(job) is InstanceJob and isinstance(task, Mappable):
-            bind_row(task, job, files)
+            bind_row(task, job, files, self._passed)
         if task._is_wait:
             task._receive_wait(job.forced)
         if bundle.may_draw:
@@ -625,6 +678,23 @@ def _python_parts(task: BaseTask) -> dict[str, object]:
     return vars(task) if task._command_reach() is None else {}
 
 
+def _saved(result: buffers.OutOfBandPickle, *, is_passed: bool) -> bytes | MemoryFile:
+    """A copy of a result for the node."""
+    fill = buffers.files.fill_for_chain if is_passed else buffers.pooled_file
+    return buffers.to_bytes_or_file([bytes(result.pickled)], result.large, fill)
+
+
+def _has_written(record: bytes) -> bool:
+    """Whether the attempt with this record of dependencies may have changed a file, the document or its run."""
+    return bool(record) and any(each.kind in _WRITES for each in decode(record).dependencies)
+
+
+def _selects_all(ended: AttemptEnd) -> bool:
+    """Whether the owner is sure to accept this end, and to start the successors of the task."""
+    has_caught_errors = any(note.error for note in ended.outcome.notes)  # The owner may blame the host for them.
+    return ended.state is _COMPLETED and ended.limit is None and ended.temporary is None and not has_caught_errors
+
+
 def _plain_value(ended: AttemptEnd) -> bytes | None:
     """The value of a completed task, if it is small and there is nothing else to report; otherwise None."""
     value = ended.value
@@ -634,7 +704,13 @@ def _plain_value(ended: AttemptEnd) -> bytes | None:
 
 
 def _end_frame(
-    number: int, ended: AttemptEnd, started_at: float, ended_at: float, is_last: bool
+    number: int,
+    ended: AttemptEnd,
+    started_at: float,
+    ended_at: float,
+    is_last: bool,
+    continues: bool = False,
+    unsaved_bytes: int = 0,
 ) -> tuple[TaskEnded, MemoryFile | None]:
     """The report to the node about the end of a task, followed by its value if this is large."""
     value = ended.value
@@ -643,4 +719,6 @@ def _end_frame(
     first = (ended.state, small, ended.limit, outcome, started_at, ended_at, is_last, ended.rows)
     more = (dict(ended.files or {}), ended.usage, ended.dependencies, ended.labels, ended.needs)
     last = (ended.kept, ended.length, ended.error)
-    return TaskEnded(number, *first, 0, *more, *last, ended.links, ended.temporary, ended.inputs), large
+    return TaskEnded(
+        number, *first, 0, *more, *last, ended.links, ended.temporary, ended.inputs, continues, unsaved_bytes
+    ), large

@@ -25,6 +25,8 @@ class Assignment(Struct, frozen=False, eq=False):
     codes: Mapping[str, bytes]
     files: Mapping[str, MemoryFile]
     """`{blob: value}` of the job's large values."""
+    room_bytes: int = 0
+    """As in `RunTask`."""
     attempts: tuple[Attempt, ...] = ()
     """The attempts of this job that were not returned, including ended ones. A pack or chain has more than one."""
     ended_count: int = 0

@@ -16,7 +16,7 @@ from meshflow.processes.supervisor.assignment import Assignment
 from meshflow.processes.supervisor.interpreters import Choice, Interpreters
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.dependencies import OTHER_VERSIONS, UNBUILT
-from meshflow.protocol.jobs import InstanceJob, Job, TaskJob
+from meshflow.protocol.jobs import DagJob, InstanceJob, Job, TaskJob
 from meshflow.protocol.profile import Interpreter, profile_of
 from meshflow.protocol.requests import WriteOutput
 from meshflow.protocol.software import Fit
@@ -72,16 +72,19 @@ class Preparation:
     def begin(self, assignment: Assignment) -> None:
         """Prepare a job that has just begun to wait. No environment is built before a job turns out to need it."""
         job = assignment.job
-        if (
-            isinstance(job, TaskJob | InstanceJob)
-            and profile_of(job.profile).environment is not None
-            and OTHER_VERSIONS not in job.forced
-            and self._interpreters.would_build(job.attempt.run, job.profile)
-        ):
+        if isinstance(job, TaskJob | InstanceJob) and self.lacks_environment(job):
             assignment.original, assignment.job = job, replace(job, forced=(*job.forced, UNBUILT))
             assignment.interpreter = _WITHOUT_ENVIRONMENT
         else:
             self.choose_interpreter(assignment)
+
+    def lacks_environment(self, job: DagJob) -> bool:
+        """Whether the environment of a job is not built, and a kept result could make the build unnecessary."""
+        return (
+            profile_of(job.profile).environment is not None
+            and OTHER_VERSIONS not in job.forced
+            and self._interpreters.would_build(job.attempt.run, job.profile)
+        )
 
     def choose_interpreter(self, assignment: Assignment) -> None:
         """Give a waiting job its Python, and build its environment if necessary."""

@@ -15,6 +15,9 @@ from meshflow.system.usage import ProcessClock
 _LONG_S = 0.04
 """A job that takes this long contains a long task or call, because jobs are planned with less work."""
 
+_LARGE_FACTOR = 12
+"""A chain that expects large values is planned with so much more work (`core/run/chains.py`)."""
+
 _BACKOFF = 4
 """The factor by which the pause grows after each check, for a process that gets little CPU time."""
 
@@ -28,17 +31,19 @@ def watch(
     assignment: Assignment,
     pid: int,
     on_split: Callable[[int], None],
+    expects_large: bool = False,
 ) -> None:
     """Divide a job if it takes long. The time counts from the moment at which `process`, with the id `pid`, has
     accepted the job. The timer is `assignment.timeout`."""
+    long_s = _LONG_S * _LARGE_FACTOR if expects_large else _LONG_S
 
     def watching() -> Iterator[float]:
-        own_time, pause_s = ProcessClock(pid, loop.time()), _LONG_S
+        own_time, pause_s = ProcessClock(pid, loop.time()), long_s
         while True:
             yield pause_s
             if not process.progress.started_count(assignment.first_number):
-                own_time, pause_s = ProcessClock(pid, loop.time()), _LONG_S
-            elif own_time.passed_s(loop.time()) > _LONG_S / 2:
+                own_time, pause_s = ProcessClock(pid, loop.time()), long_s
+            elif own_time.passed_s(loop.time()) > long_s / 2:
                 break
             else:
                 pause_s *= _BACKOFF

@@ -113,6 +113,10 @@ class SupervisorEvents(Protocol):
         """The attempt has ended. Its rows are inline, whatever their size, or parts of `result` or of its inputs. The
         value of another task is inline, unless it is in `result`. `persist` is that of its job."""
 
+    def passed_on(self, finished: Finished, result: MemoryFile | int) -> None:
+        """An attempt has completed with a large result, with which its chain continues. The end must be reported at
+        once, before the end of the next task. Of a result that was not saved, the node gets only the size."""
+
     def terminated(self, finished: Finished) -> None:
         """The attempt has failed, because a program other than the node has ended its process with SIGTERM, or
         perhaps its fork server."""
@@ -171,12 +175,18 @@ class Supervisor:
         limit."""
         self._allocator.resize(slots)
 
-    def start(self, job: Job, codes: Mapping[str, bytes], files: Mapping[str, MemoryFile] = _NO_FILES) -> None:
+    def start(
+        self, job: Job, codes: Mapping[str, bytes], files: Mapping[str, MemoryFile] = _NO_FILES, room_bytes: int = 0
+    ) -> None:
         """Run `job` as soon as there is a slot for it. All its values must be inline or in `files`. `codes` is
         `{digest: bytes}` for the code that it needs. While descriptors, memory or processes are scarce, it waits. If it
         cannot be sent to a process for another reason, or three processes died before they started it, it finishes as
-        FAILED, but never before this method returns."""
-        assignment = Assignment(job, codes, files)
+        FAILED, but never before this method returns. `room_bytes` is as in `RunTask`."""
+        if isinstance(job, ChainJob) and job.profile and self.preparation.lacks_environment(job):
+            for attempt in job.attempts[1:]:
+                self._events.reported(Returned(attempt))
+            job = job.single(0)
+        assignment = Assignment(job, codes, files, room_bytes)
         assert self._jobs.keys().isdisjoint(assignment.attempts), job.attempt
         self._jobs.update(dict.fromkeys(assignment.attempts, assignment))
         self._allocator.waiting.append(assignment)
@@ -487,7 +497,8 @@ class Supervisor:
                 assignment.timeout = self._loop.call_later(limit_s, partial(self.kill, *how, with_stack=True))
             case GroupJob() | BatchJob(calls=[_, _, *_]):
                 pid = self._pool.process_id(process)
-                split.watch(self._loop, process, assignment, pid, partial(self._divide, assignment))
+                expects_large = isinstance(assignment.job, ChainJob) and assignment.job.expects_large
+                split.watch(self._loop, process, assignment, pid, partial(self._divide, assignment), expects_large)
 
     def received(self, process: TaskProcess, frame: Frame) -> None:
         """A process has sent a frame.
@@ -543,6 +554,8 @@ class Supervisor:
         attempt, error_tail = head.attempt, process.capture.error_tail
         del self._jobs[attempt]
         is_spent = ended.is_last and not process.is_ending
+        if isinstance(head.job, ChainJob) and not ended.continues:
+            self._cut(head, head.ended_count + 1)  # The owner must know this before it learns of the end.
         if is_spent:
             self._allocator.requeue([*self._singles(head, head.ended_count + 1), *process.recall()])
         if head.timeout is not None and head.ended_count + 1 == len(head.attempts):
@@ -569,6 +582,8 @@ class Supervisor:
             finished = with_outcome(finished, _with_error_tail(ended.outcome, error_tail))
         if head.original is not None and (ended.state is State.FAILED or head.has_dropped_output):
             self._start_in_environment(head)
+        elif ended.continues and (large is not None or ended.unsaved_bytes > 0):
+            self._events.passed_on(finished, ended.unsaved_bytes if large is None else large)
         else:
             self._events.finished(finished, large, persist=head.job.persists(attempt))
         if is_spent:
@@ -605,11 +620,7 @@ class Supervisor:
 
     def _not_started(self, process: TaskProcess, number: int) -> None:
         head = process.head
-        if head is None or process.kill_outcome:
-            return
-        if isinstance(head.job, ChainJob) and head.number < number < head.first_number + len(head.attempts):
-            self._cut(head, number - head.first_number)
-        if number != head.number:
+        if head is None or process.kill_outcome or number != head.number:
             return
         if head.ended_count:
             self._allocator.requeue(self._singles(head, head.ended_count))

@@ -37,7 +37,7 @@ from meshflow.processes.ipc.frames import (
 from meshflow.processes.supervisor.assignment import WARM, Assignment
 from meshflow.processes.supervisor.capture import Capture
 from meshflow.protocol.attempts import Attempt
-from meshflow.protocol.jobs import GroupJob
+from meshflow.protocol.jobs import ChainJob, GroupJob
 from meshflow.protocol.outcomes import Outcome
 from meshflow.protocol.requests import WriteOutput
 from meshflow.system import linux
@@ -215,7 +215,8 @@ class TaskProcess:
         if drops_code:
             new, new_bytes = dict(codes), sum(map(len, codes.values()))
         places, filenos = locate_files(assignment.files) if assignment.files else (None, [])
-        self._jobs.put(number, pack(RunTask(number, job, new, drops_code, places, self._kill_grace_s)), filenos)
+        frame = RunTask(number, job, new, drops_code, places, self._kill_grace_s, assignment.room_bytes)
+        self._jobs.put(number, pack(frame), filenos)
         if drops_code:
             self._codes.clear()
             self._code_bytes, self._must_drop_code = 0, False
@@ -393,7 +394,10 @@ class TaskProcess:
         """Read the available messages. Returns whether the next ones may wait."""
         head, count = self.head, len(self.assignments)
         is_little = self._read_once() < _GATHER_BYTES or len(self.assignments) > max(_GATHER_MANY, count // 3)
-        self._gather_s = min(2 * self._gather_s, _GATHER_MOST_S) if is_little else _GATHER_S
+        may_grow = is_little and bool(self.assignments)  # Otherwise the process has run out of work in the pause.
+        self._gather_s = min(2 * self._gather_s, _GATHER_MOST_S) if may_grow else _GATHER_S
+        if head is not None and isinstance(head.job, ChainJob) and head.job.expects_large:
+            return False  # Its values stay in memory until their readers are reported.
         is_next = self.head is not head and self._loop.time() >= self._asks_until
         may_wait = self._gather_timer is None and self._is_connected and not self._is_peer_closed
         return is_next and may_wait and len(self.assignments) > _GATHER_COUNT

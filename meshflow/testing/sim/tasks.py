@@ -48,8 +48,9 @@ _ANSWER_S = 0.0001
 """The seconds for an answer on its way to the process."""
 
 
-_LONG_S = 0.04
-"""After this running time of a task, the other tasks of its chain no longer wait for it."""
+_LONG_S, _LONG_LARGE_S = 0.04, 0.48
+"""After this running time of a task, the other tasks of its chain no longer wait for it. The second time is
+for a chain that expects large values."""
 
 
 @dataclass(slots=True)
@@ -61,6 +62,8 @@ class _Chain:
     """The attempts that have not started, with their code."""
     ended: list[Finished] = field(default_factory=list)
     """The ended tasks that were not reported to the node yet."""
+    blobs: dict[str, bytes] = field(default_factory=dict)
+    """The large inputs of all its tasks."""
 
 
 @dataclass(slots=True)
@@ -156,7 +159,8 @@ class Tasks:
         assert job.attempt not in self._processes, f"{job.attempt} is running here already"
         assert job.attempt not in self._waiting, f"{job.attempt} is waiting here already"
         assert job.attempt not in self._fetching, f"{job.attempt} is waiting here already"
-        values = job.blobs
+        chain = self._chains.get(job.attempt)
+        values = job.blobs if chain is None else chain.job.blobs
         if not values:
             self._waiting[job.attempt] = (job, code, {})
             self._fill()
@@ -167,7 +171,12 @@ class Tasks:
                 return
             del self._fetching[job.attempt]
             missing = tuple(value.blob for value in values if value.blob not in blobs)
-            if missing:
+            if chain is not None:
+                chain.blobs = blobs
+            if missing and chain is not None:
+                self._break_chain(job.attempt)
+                self._start(job, codes)
+            elif missing:
                 self._core.reported(Returned(job.attempt, lacks=missing), self._world.clock.now)
             else:
                 self._waiting[job.attempt] = (job, code, blobs)
@@ -195,25 +204,46 @@ class Tasks:
         """End the chain at this attempt: report its ended tasks, and return those that have not started."""
         if (chain := self._chains.pop(attempt, None)) is None:
             return
-        for finished in chain.ended[:1]:
-            columns = [(each.attempt.task, each.value.inline, each.started_at, each.ended_at) for each in chain.ended]
-            self._core.reported(Completed(finished.attempt, *zip(*columns, strict=True)), self._world.clock.now)
+        self._report_ended(chain)
         for remaining, _ in chain.remaining:
             self._core.reported(Returned(remaining), self._world.clock.now)
 
+    def _report_ended(self, chain: _Chain) -> None:
+        ended, chain.ended = chain.ended, []
+        for finished in ended[:1]:
+            columns = [(each.attempt.task, each.value.inline, each.started_at, each.ended_at) for each in ended]
+            self._core.reported(Completed(finished.attempt, *zip(*columns, strict=True)), self._world.clock.now)
+
     def _continue_chain(self, finished: Finished, process: _Process) -> bool:
-        """Start the next task of a chain, if there is one and no report must be sent before."""
+        """Start the next task of a chain, if there is one and the task before has only returned a value."""
         chain, program = self._chains.get(finished.attempt), process.program
         is_plain = finished.state is State.COMPLETED and finished.limit is None and finished.rows is None
-        if chain is None or not chain.remaining or not is_plain or program.is_large or program.signals:
+        must_wait = program.signals or (program.is_large and process.job.persist)
+        if chain is None or not chain.remaining or not is_plain or must_wait:
             return False
         del self._chains[finished.attempt]
-        chain.ended.append(finished)
+        result = self._pass_on(chain, finished) if program.is_large else finished.value
+        if not program.is_large:
+            chain.ended.append(finished)
+        if chain.job.more_number:  # The attempts of one report have one number.
+            self._report_ended(chain)
         attempt, code = chain.remaining.pop(0)
         self._chains[attempt] = chain
-        assert isinstance(process.job, TaskJob), process.job
-        self._begin(chain.job.after(process.job, len(chain.ended), finished.value), code, {})
+        self._begin(chain.job.single(len(chain.job.more) - len(chain.remaining), result), code, chain.blobs)
+        if program.is_large or chain.job.more_number:
+            self._flush()
         return True
+
+    def _pass_on(self, chain: _Chain, finished: Finished) -> Value:
+        """Report a large result with which a chain continues. The node keeps it unless it is recomputable."""
+        key, is_saved = value_key(finished.attempt, persist=False), finished.attempt.task not in chain.job.recomputable
+        self._world.contents[key] = chain.blobs[key] = finished.value.inline
+        if is_saved:
+            self._shelf.blobs[key] = finished.value.inline
+        value = Value(b"", key, LARGE_BYTES, self._core.id)
+        self._report_ended(chain)
+        self._core.reported(replace(finished, value=value), self._world.clock.now, is_saved=is_saved)
+        return value
 
     def _fill(self) -> None:
         while self._waiting and len(self._processes) < self._slots:
@@ -234,8 +264,8 @@ class Tasks:
         self._later(
             _KILL_S if is_doomed else wait_s + program.duration_s * self._life.slowness, process, self._continue
         )
-        if job.attempt in self._chains:
-            self._later(_LONG_S, process, self._on_slow_task)
+        if chain := self._chains.get(job.attempt):
+            self._later(_LONG_LARGE_S if chain.job.expects_large else _LONG_S, process, self._on_slow_task)
         if job.timeout_s is not None:
             self._later(job.timeout_s, process, lambda process: self._end(process, Outcome(Cause.TIMEOUT, "timed out")))
 
@@ -360,11 +390,14 @@ class Tasks:
             finished = replace(finished, usage=Usage(0.0, int(_PEAK_SHARE * program.peak_bytes)))
         if self._continue_chain(finished, process):
             return
+        has_large_input = attempt in self._chains and bool(process.job.blobs)
         self._break_chain(attempt)
         if program.is_large and state is State.COMPLETED:
             self._store_large(finished, process.job)
         elif program.has_large_rows and rows and not process.job.persist:
             self._report(replace(finished, rows=self._shelve(attempt, rows)), now)
+        elif has_large_input:
+            self._core.reported(finished, now)
         else:
             self._report(finished, now)
         self._fill()

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from meshflow.models.action import Action
+from meshflow.packing.datasets import load_data
 from meshflow.processes.supervisor import split
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.outcomes import Cause, Outcome
@@ -20,9 +21,9 @@ from tests.processes.supervisor_bench import PATIENCE_S, SupervisorBench, data_o
 Given = Any
 
 
-def start(bench: SupervisorBench, *callbacks: Callable[..., object]) -> list[Attempt]:
+def start(bench: SupervisorBench, *callbacks: Callable[..., object], **options: Any) -> list[Attempt]:
     """Start a chain of these."""
-    return bench.start_chain([PythonTask(f"t{number}", each) for number, each in enumerate(callbacks)])  # type: ignore[arg-type]
+    return bench.start_chain([PythonTask(f"t{number}", each) for number, each in enumerate(callbacks)], **options)  # type: ignore[arg-type]
 
 
 def add(data: Given, _store: Given, _signal: Given, context: Given) -> None:
@@ -57,6 +58,13 @@ def test_chained_tasks_pass_results_along_in_one_process(single: SupervisorBench
     assert single.parts == []
 
 
+@pytest.mark.usefixtures("in_peace")
+def test_later_tasks_are_reported_with_their_own_attempt_number(single: SupervisorBench) -> None:
+    attempts = start(single, add, add, add, more_number=77)
+    single.until(lambda: len(single.ends) == 3)
+    assert [each.attempt for each in single.ends] == [attempts[0].attempt, 77, 77]
+
+
 def choose(data: Given, *_: Given) -> Action:
     """Choose a successor."""
     return Action(data, limit=["t2"])
@@ -68,8 +76,8 @@ def fail(*_: Given) -> None:
 
 
 def grow(data: Given, *_: Given) -> None:
-    """Give more than is noted."""
-    data["large"] = os.urandom(10_000)
+    """Give more than the node has room for."""
+    data["large"] = os.urandom(100_000)
 
 
 def leave(*_: Given) -> None:
@@ -164,3 +172,91 @@ def test_killing_chained_task_returns_rest_of_chain(single: SupervisorBench, tmp
     assert single.end(attempts[0]).reason == "enough"
     assert single.parts == [(attempts[1], 0)]
     assert single.still_works()
+
+
+# --- large values ---
+
+COUNT = 12_000_000
+"""The elements of an array that is so large that it counts as quickly made, however busy the machine is."""
+
+ROOM_BYTES = 250_000_000
+
+
+@pytest.fixture
+def with_numpy(in_peace: None, single: SupervisorBench) -> None:
+    """The process has imported NumPy."""
+    pytest.importorskip("numpy")
+    assert single.run(lambda *_: __import__("numpy") and None).state is State.COMPLETED
+
+
+def make(data: Given, *_: Given) -> None:
+    """Give an array whose pages cost no time, and its address."""
+    import numpy as np
+
+    data["array"] = np.zeros(COUNT)
+    data["addresses"] = [data["array"].ctypes.data]
+
+
+def change(data: Given, *_: Given) -> None:
+    """Change the array in place."""
+    data["array"][0] += 1
+    data["addresses"].append(data["array"].ctypes.data)
+
+
+def read(data: Given, *_: Given) -> None:
+    """Change it, and give only its first element."""
+    change(data)
+    data["array"] = float(data["array"][0])
+
+
+@pytest.mark.usefixtures("with_numpy")
+def test_recomputable_array_is_passed_on_without_any_copy(single: SupervisorBench) -> None:
+    attempts = start(single, make, change, read, room_bytes=ROOM_BYTES, recomputable=(0, 1))
+    found = data_of(single.end(attempts[2]))
+    assert (found["array"], len(set(found["addresses"]))) == (2.0, 1)
+    assert (list(single.unsaved), single.files) == (attempts[:2], {})
+    assert all(size > 8 * COUNT for size in single.unsaved.values())
+
+
+@pytest.mark.usefixtures("with_numpy")
+@pytest.mark.parametrize("end", [fail, lambda: os._exit(3)], ids=["raises", "dies"])
+def test_node_has_unchanged_input_after_reader_changes_it_and_fails(single: SupervisorBench, end: Given) -> None:
+    attempts = start(single, make, lambda data, *_: (change(data), end()), room_bytes=ROOM_BYTES)
+    assert single.end(attempts[1]).state is State.FAILED
+    assert load_data(single.files[attempts[0]])["array"][0] == 0.0
+
+
+@pytest.mark.usefixtures("with_numpy")
+def test_result_is_saved_if_recomputing_would_write_a_file_again(single: SupervisorBench, tmp_path: Path) -> None:
+    def write(*_: Given) -> None:
+        (tmp_path / "written").write_text("once")
+
+    attempts = start(single, write, make, read, room_bytes=ROOM_BYTES, recomputable=(0, 1))
+    assert data_of(single.end(attempts[2]))["array"] == 1.0
+    assert (single.unsaved, list(single.files)) == ({}, [attempts[1]])
+
+
+@pytest.mark.usefixtures("with_numpy")
+@pytest.mark.parametrize("options", [{"room_bytes": COUNT}, {"room_bytes": ROOM_BYTES, "persist": True}])
+def test_chain_ends_with_saved_result_if_node_cannot_keep_it_at_once(single: SupervisorBench, options: Given) -> None:
+    attempts = start(single, make, read, recomputable=(0,), **options)
+    assert len(data_of(single.end(attempts[0]))["array"]) == COUNT
+    assert single.parts == [(attempts[1], 0)]
+
+
+@pytest.mark.usefixtures("in_peace")
+def test_saved_results_of_a_chain_share_its_room(single: SupervisorBench) -> None:
+    attempts = start(single, grow, grow, grow, grow, room_bytes=250_000)
+    single.end(attempts[2])
+    assert single.parts == [(attempts[3], 0)]
+
+
+@pytest.mark.usefixtures("with_numpy")
+def test_unpicklable_result_fails_in_a_chain_as_it_does_alone(single: SupervisorBench) -> None:
+    def unpicklable(data: Given, *_: Given) -> None:
+        make(data)
+        data["generator"] = (each for each in ())
+
+    first, _ = start(single, unpicklable, read, room_bytes=ROOM_BYTES, recomputable=(0,))
+    assert single.end(first).state is State.FAILED
+    assert single.end(first).reason == single.run(unpicklable).reason
