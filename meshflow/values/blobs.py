@@ -45,6 +45,9 @@ _AT_ONCE_BYTES = 256 * 1024 * 1024
 
 _MAX_AHEAD = 256
 
+_ANNOUNCE_S = 1.0
+"""The announcement of a result is repeated at this interval, for clients that begin to wait later."""
+
 _CLIENT = "client"
 """In place of the host of a client, to which nobody connects."""
 
@@ -151,8 +154,9 @@ class Blobs:
             memory_file = result if isinstance(result, MemoryFile) else write_memory_file([result])
             if (persist or must_store or self._shelf.is_full) and not is_calls(run):
                 self._cache_copy(run, key, memory_file)
-                self.announce(run, key, len(memory_file), self._transport.me)
                 self._store(run, key, then)
+                if len(memory_file) >= MIN_FILE_BYTES:
+                    self._announce_while_saving(run, key, len(memory_file))
                 return
         except OSError as problem:
             then(Refused(str(problem)))
@@ -185,6 +189,11 @@ class Blobs:
         self.exchange.abandon(run, keys or self._fetches)
         for fetch in [each for each in self._ahead if each.run == run and (not keys or each.value.blob in keys)]:
             self._ahead.remove(fetch)
+
+    def _announce_while_saving(self, run: RunId, key: str, size_bytes: int) -> None:
+        if self._stored.is_writing(key) and not self.exchange.is_closed:
+            self.announce(run, key, size_bytes, self._transport.me)
+            self._loop.call_later(_ANNOUNCE_S, self._announce_while_saving, run, key, size_bytes)
 
     def _cache_copy(self, run: RunId, key: str, memory_file: MemoryFile) -> None:
         self._shelf.put(run, key, memory_file, is_copy=True)

@@ -158,6 +158,7 @@ class Exchange:
     """The exchange of one node or client. `host` is the address of its port; None: it has none."""
 
     def __init__(self, me: NodeId, host: str | None, loop: asyncio.AbstractEventLoop, node: ExchangeHost) -> None:
+        self.is_closed = False
         self._me = me
         self._loop = loop
         self._node = node
@@ -202,6 +203,7 @@ class Exchange:
 
     def close(self) -> None:
         """End all transfers, and start no more."""
+        self.is_closed = True
         if self._listener is not None:
             self._loop.remove_reader(self._listener)
             self._listener.close()

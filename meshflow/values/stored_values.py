@@ -87,6 +87,10 @@ class StoredValues:
         else:
             tried(None)
 
+    def is_writing(self, key: str) -> bool:
+        """Whether this node is writing the value to the store."""
+        return key in self._storing
+
     def _uses_proxy(self, size_bytes: int) -> bool:
         return size_bytes >= min(MIN_FILE_BYTES, self._max_sent_bytes + 1) and not self._node.membership.me.has_store
 

@@ -175,3 +175,11 @@ def test_result_arrives_after_the_node_of_the_store_was_killed(lab):
 def test_result_arrives_beside_a_node_of_the_release_before(lab, older):
     with three_hosts(lab, older) as mesh:
         assert Program(mesh, "plain").output() == f"a {SIZE}"
+
+
+def test_result_is_forwarded_from_memory_if_the_disk_has_no_room_for_its_file(lab):
+    with three_hosts(lab) as mesh:
+        host = lab.hosts["store"]
+        (store,) = (host.folder / "state").rglob("store.sqlite")
+        host.run("mount", "--mkdir", "-t", "tmpfs", "-o", "size=1m", "tmpfs", f"{store}.values")
+        assert Program(mesh, "plain").await_overlap().output() == f"a {SIZE}"
