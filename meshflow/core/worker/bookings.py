@@ -219,7 +219,8 @@ class Bookings:
                 want, rival_priority = replace(want, precedence=min(0, want.precedence)), want.priority
             holds = (want.holds or want.priority > min(lowest[want.user], rival_priority)) and not self._held
             has_turn = self._has_turn(want, used, needs[CPUS]) if plain_waits else want.precedence >= 0
-            if want.priority != rival_priority and each.owner not in clients:
+            # An owner refuses bookings for a job that it defers. `plain_priority` may be older than that decision.
+            if want.priority != rival_priority and each.owner not in clients and want.precedence >= 0:
                 has_turn = want.priority > rival_priority or (has_turn and not plain_waits)
             places = self.permits.places_for(needs) if self.permits.limits and has_turn and not missing else ()
             permit = self.permits.take(places) if places else 0
