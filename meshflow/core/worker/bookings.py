@@ -243,6 +243,9 @@ class Bookings:
             else:
                 self.lacks_slots |= has_turn and missing == [CPUS] and needs[CPUS] == 1
         self.lacks_slots |= bool(held_slots or self._booked)
+        if idle_slots >= self.kept_slots:
+            # Each job here has a slot, and keeps it. One that has not begun would be returned and sent again forever.
+            held_slots = min(held_slots, idle_slots - self.kept_slots)
         own_count = sum(attempt not in lending for attempt in self._jobs)  # Their slots are theirs already.
         self.kept_slots += min(held_slots, max(0, self._slots - self.kept_slots - own_count))
         self.is_active = bool(self._wants or self._booked or self._jobs)

@@ -392,9 +392,6 @@ class Worker:
         if self._is_overfull:
             effects += self._shed_jobs()
         if self.bookings.is_active:
-            if (first := self._held.first) and not (first.job.needs or self.bookings.lacks_slots):
-                # A plain job that was sent for a free slot gets it. Otherwise it could be returned and sent forever.
-                effects += self._fill(self._slots, now) if len(self._held) <= self._slots else []
             effects += self._book(now)
         slots = self._slots
         effects += self._fill(max(0, slots), now)
