@@ -110,6 +110,10 @@ class SupervisorBench:
             self.unsaved[finished.attempt] = result
         self.finished(finished, None if isinstance(result, int) else result)
 
+    def keep_result(self, attempt: Attempt, result: MemoryFile) -> None:
+        """Heard from the executor."""
+        self.files[attempt] = result
+
     def terminated(self, finished: Finished) -> None:
         """Heard from the executor."""
         self.finished(finished)

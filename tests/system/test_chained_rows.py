@@ -81,12 +81,25 @@ def test_reader_does_not_change_an_array_that_its_producer_keeps(client: Client)
     assert client.submit(frames).result() == [2.0] * ROWS
 
 
+@task
+def noisy(frame: Any) -> Any:
+    return frame + 1.0 + int.from_bytes(os.urandom(4)) / 2**33
+
+
+def test_debug_and_retry_get_the_same_random_input_again(client: Client, tmp_path: Path) -> None:
+    @workflow
+    def frames(marker: str) -> Any:
+        return mean.map(noisy.map(load.map(range(ROWS))), marker=marker)
+
+    run = client.submit(frames, {"marker": str(tmp_path / "marker")})
+    assert run.wait() is State.FAILED
+    first = float((tmp_path / "marker").read_text())
+    assert run.debug(f"mean[{BAD_ROW}]", same_code=True) == first
+    assert run.retry(same_code=True).result()[BAD_ROW] == first
+
+
 @pytest.mark.parametrize("is_killed", [False, True])
 def test_task_with_retries_gets_the_same_random_input_again(client: Client, tmp_path: Path, is_killed: bool) -> None:
-    @task
-    def noisy(frame: Any) -> Any:
-        return frame + 1.0 + int.from_bytes(os.urandom(4)) / 2**33
-
     @workflow
     def frames(marker: str) -> Any:
         return mean.options(retries=1).map(noisy.map(load.map(range(ROWS))), marker=marker, is_killed=is_killed)
@@ -101,11 +114,13 @@ def test_debug_and_retry_get_the_input_that_a_failed_task_has_changed(
 ) -> None:
     @workflow
     def frames(marker: str) -> Any:
-        return mean.map(correct.map(load.map(range(ROWS))), marker=marker, is_killed=is_killed)
+        means = mean.map(correct.map(load.map(range(ROWS))), marker=marker, is_killed=is_killed)
+        return task(lambda values: values, name="collect")(means)
 
     run = client.submit(frames, {"marker": str(tmp_path / "marker")})
     assert run.wait() is State.FAILED
     assert run.debug(f"mean[{BAD_ROW}]", same_code=True) == EXPECTED[BAD_ROW]
+    assert run.debug("mean[0]", same_code=True) == EXPECTED[0]  # Its input was deleted.
     assert run.retry(same_code=True).result() == EXPECTED
 
 

@@ -136,8 +136,9 @@ class _Fold(DagRun):
         return super()._add_call(entry)
 
     def _become_final(self, entry: TaskEnded, cause: int | None = None) -> None:
-        if self._is_noted(entry.task) and all(parent in self.ends for parent, _ in self.parents(entry.task)):
-            self.given[entry.task] = self.inputs(entry.task)
+        if self._is_noted(entry.task):
+            with suppress(KeyError):  # The task has not started, and a parent or one of its instances has no result.
+                self.given[entry.task] = self.inputs(entry.task)
         super()._become_final(entry, cause)
         if (call := self.calls.of_task.get(entry.task)) and not call.open_count and self._is_noted(call.caller):
             made = self._call_entries[call.caller, call.key]

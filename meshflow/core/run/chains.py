@@ -93,8 +93,8 @@ def followers(run: DagRun, task: int, limit: int, returned_count: int = 0) -> tu
 
 
 def recomputable(run: DagRun, tasks: Sequence[int], inputs: Sequence[Sequence[Input]]) -> tuple[int, ...]:
-    """The tasks of a chain, with these inputs, whose large results need no copy. Only the next task reads such a
-    result, and has no retries. If the result is needed after all, only tasks of this chain must run again."""
+    """The tasks of a chain, with these inputs, whose large results can stay in the process. Only the next task reads
+    such a result, and has no retries. If the process dies, only tasks of this chain must run again."""
     found = []
     for task, reader, given in zip(tasks, tasks[1:], inputs, strict=False):
         if any(item.value.holder for item in given):  # It may be deleted before the reader ends.

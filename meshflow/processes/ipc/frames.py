@@ -103,6 +103,14 @@ class TaskEnded(Struct):
     """The size of a large result that only that next task gets."""
 
 
+class Backup(Struct):
+    """The unsaved result of the previous task of a chain, because task `number` may need its input again."""
+
+    number: int
+    file_bytes: int
+    """As in `TaskEnded`."""
+
+
 class TasksCompleted(Struct):
     """Tasks of a pack completed, one after the other, with small values, no limits and nothing else to report. Their
     output was read."""
@@ -152,7 +160,16 @@ class ImportReport(Struct):
 
 
 Frame = (
-    RunTask | Reply | StopRequest | TaskEnded | SignalRequest | StoreCall | TasksCompleted | NotStarted | ImportReport
+    RunTask
+    | Reply
+    | StopRequest
+    | TaskEnded
+    | SignalRequest
+    | StoreCall
+    | TasksCompleted
+    | NotStarted
+    | ImportReport
+    | Backup
 )
 
 _KINDS: tuple[type, ...] = get_args(Frame)

@@ -337,9 +337,13 @@ class TaskRunner:
         value that the node cannot keep at once, and after `_MAX_CHAIN_S`."""
         result, last, records, is_last = Value(), first + len(chain.more), list[bytes](), False
         began_at = time.time()  # Unlike other clocks, it also goes on while the host sleeps.
+        backup: MemoryFile | None = None
         for number, name in self._each_task(first, chain):
             job, self._followed_chain = chain.single(number - first, result), first if number < last else 0
             ended, started_at, ended_at, is_last = self._run(job, name, number, files)
+            if backup is not None and not _selects_all(ended):
+                self._link.send_backup(number, backup)
+            backup = None  # The next result can use the same file, which is still in the processor's cache.
             records.append(ended.dependencies)
             had_large_input, self._passed = result is PASSED, ended.value  # The result may be in the input's memory.
             size_bytes = len(ended.value) if self._originals is None else self._take_originals(self._originals)
@@ -361,11 +365,11 @@ class TaskRunner:
             continues, unsaved_bytes = continues and _selects_all(ended), 0
             if isinstance(self._passed, buffers.OutOfBandPickle):
                 is_cheap = job.attempt.task in chain.recomputable and took_s < size_bytes / _UNSAVED_BYTES_PER_S
-                if continues and is_cheap and not any(map(_has_written, records)):
-                    unsaved_bytes = size_bytes
-                else:
-                    ended = replace(ended, value=_saved(self._passed, is_passed=continues))
-                    continues = continues and isinstance(ended.value, MemoryFile)
+                ended = replace(ended, value=_saved(self._passed, is_passed=continues))
+                if not isinstance(ended.value, MemoryFile) or self._cells[HALT] == first:
+                    continues = False
+                elif continues and is_cheap and not any(map(_has_written, records)):
+                    backup, unsaved_bytes, ended = ended.value, size_bytes, replace(ended, value=b"")
             room_bytes -= size_bytes - unsaved_bytes
             if not self._link.end(*_end_frame(number, ended, started_at, ended_at, is_last, continues, unsaved_bytes)):
                 break

@@ -25,6 +25,7 @@ from typing import Protocol
 from meshflow.errors import PeerError, UsageError
 from meshflow.processes.ipc import pack_results
 from meshflow.processes.ipc.frames import (
+    Backup,
     Frame,
     ImportReport,
     NotStarted,
@@ -116,6 +117,9 @@ class SupervisorEvents(Protocol):
     def passed_on(self, finished: Finished, result: MemoryFile | int) -> None:
         """An attempt has completed with a large result, with which its chain continues. The end must be reported at
         once, before the end of the next task. Of a result that was not saved, the node gets only the size."""
+
+    def keep_result(self, attempt: Attempt, result: MemoryFile) -> None:
+        """A result that was not saved may be needed after all, because its reader has not completed."""
 
     def terminated(self, finished: Finished) -> None:
         """The attempt has failed, because a program other than the node has ended its process with SIGTERM, or
@@ -510,6 +514,9 @@ class Supervisor:
         match frame:
             case TaskEnded(number=number) if head is not None and number == head.number:
                 self._task_ended(process, head, frame)
+            case Backup(number=number) if head is not None and number == head.number and head.ended_count:
+                if not process.kill_outcome:
+                    self._events.keep_result(head.attempts[head.ended_count - 1], process.large_value(frame))
             case TasksCompleted():
                 self._tasks_completed(process, frame)
             case NotStarted(number=number):

@@ -210,7 +210,7 @@ def read(data: Given, *_: Given) -> None:
 
 
 @pytest.mark.usefixtures("with_numpy")
-def test_recomputable_array_is_passed_on_without_any_copy(single: SupervisorBench) -> None:
+def test_recomputable_array_is_passed_on_in_place_and_not_to_the_node(single: SupervisorBench) -> None:
     attempts = start(single, make, change, read, room_bytes=ROOM_BYTES, recomputable=(0, 1))
     found = data_of(single.end(attempts[2]))
     assert (found["array"], len(set(found["addresses"]))) == (2.0, 1)
@@ -224,6 +224,14 @@ def test_node_has_unchanged_input_after_reader_changes_it_and_fails(single: Supe
     attempts = start(single, make, lambda data, *_: (change(data), end()), room_bytes=ROOM_BYTES)
     assert single.end(attempts[1]).state is State.FAILED
     assert load_data(single.files[attempts[0]])["array"][0] == 0.0
+
+
+@pytest.mark.usefixtures("with_numpy")
+def test_node_gets_the_backup_of_an_unsaved_input_when_its_reader_fails(single: SupervisorBench) -> None:
+    tasks = make, change, lambda data, *_: (change(data), fail())
+    attempts = start(single, *tasks, room_bytes=ROOM_BYTES, recomputable=(0, 1))
+    assert single.end(attempts[2]).state is State.FAILED
+    assert load_data(single.files[attempts[1]])["array"][0] == 1.0
 
 
 @pytest.mark.usefixtures("with_numpy")
