@@ -23,7 +23,7 @@ from meshflow.protocol.requests import SetFields, UpdateRun
 _MANY = 64
 """If at least this number of attempts is running, acknowledgements may be collected (`receipts.py`)."""
 
-_FIRST_GATHERS = 4
+_FIRST_GATHERS = 2
 """The first entries of a run are collected this many times longer, so that a small analysis needs only one append."""
 
 _FREED_BYTES = 4 * 1024 * 1024

@@ -28,7 +28,7 @@ class OwnerSettings(Struct):
     the code of the task and a batch of other jobs, they must stay below the transport's `max_message_bytes`."""
     max_provenance_tasks: int = 5_000
     """If a dag has more tasks, their timings are only in the log, because a MongoDB document is limited to 16 MB."""
-    gather_s: float = 0.025
+    gather_s: float = 0.05
     """Seconds between two appends to the log of a dag run while nothing waits for them. A larger value leads to larger
     appends, which cost less for each of many short tasks. Nothing can be lost, because nodes keep their reports until
     they are logged."""

@@ -42,6 +42,9 @@ second one only after this time. Waiting for a CPU does not count, because a sec
 
 _MIN_CHECK_S = 0.005
 
+_MANY_ROWS = 64
+"""A run with a map of so many rows is not small, and gets a second process at once."""
+
 
 class Allocator:
     """The jobs, and the processes that run them."""
@@ -137,6 +140,11 @@ class Allocator:
                 summary = f"the task process could not be {step}: {problem}"
                 self._refuse(assignment, Outcome(Cause.CRASHED, summary, error=classify_error(problem)))
             self.waiting.remove(assignment)
+
+    def note_split(self, process: TaskProcess, row_count: int) -> None:
+        """A process has split the list of a map."""
+        if row_count >= _MANY_ROWS:
+            process.is_alone = False
 
     def _sole_process(self, run: RunId) -> TaskProcess | None:
         """The only process of a run, if its next job should wait there for a moment although a slot is free."""

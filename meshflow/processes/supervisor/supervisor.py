@@ -568,6 +568,8 @@ class Supervisor:
         if head.timeout is not None and head.ended_count + 1 == len(head.attempts):
             head.timeout.cancel()
         process.ended()
+        if ended.rows:
+            self._allocator.note_split(process, len(ended.rows))
         value, times = Value(ended.value, size_bytes=len(ended.value)), (ended.started_at, ended.ended_at)
         more = (*times, ended.rows, ended.files, ended.usage, False, ended.dependencies, ended.labels)
         finished = Finished(
