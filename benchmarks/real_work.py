@@ -28,8 +28,8 @@ _MEASURE_S = 600.0
 _UNITS = {"time": "ms", "cpu": "ms", "memory": "MB"}
 
 ROUNDS = {
-    **{"real": 2, "empty": 1, "script": 3, "model": 1},
-    **{"frames": 1, "frames_loop": 1, "frames_calls": 1, "to_task": 1, "to_program": 1},
+    **{"real": 4, "empty": 1, "script": 3, "model": 1},
+    **{"frames": 3, "frames_loop": 1, "frames_calls": 1, "to_task": 1, "to_program": 3},
     **{"files": 3, "large_file": 3},
 }
 """The kinds of work, which are functions of `real/harness.py`, and how often each system does them."""
@@ -119,7 +119,9 @@ def _measured(system: System, kind: str) -> dict:
     # With a short name, because the path of a socket in it has at most 107 characters.
     with tempfile.TemporaryDirectory(prefix="", ignore_cleanup_errors=True) as folder:
         own = ("HOME", "TMPDIR", "XDG_CONFIG_HOME", "MESHFLOW_STATE_DIR", "MESHFLOW_RUNTIME_DIR")
-        environ = {**dict.fromkeys(own, folder), "PYTHONUSERBASE": site.getuserbase(), "PYTHONPATH": str(ROOT)}
+        environ = {**dict.fromkeys(own, folder), "PYTHONUSERBASE": site.getuserbase()}
+        # Ray needs `ray_start.py`. MeshFlow would send all packages on this path, such as `tests`, with each run.
+        environ["PYTHONPATH"] = str(ROOT) if system.module == "ray" else ""
         command = [sys.executable, str(FOLDER / system.file), kind, *system.arguments]
         output = run([*(APART if system.module == "ray" else ()), *command], _MEASURE_S, environ)
     for line in reversed(output.splitlines()):

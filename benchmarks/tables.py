@@ -25,19 +25,24 @@ CHART = RESULTS / "calls.svg"
 _MAX_COLUMNS = 10
 """A table of more things has a row for each thing, and a column for each system."""
 
-_HEADLINES = {
-    "real_work": {
-        "real run": "One host: six small tasks with pandas, SciPy and scikit-learn",
-        "200 frames of 8 MB": "One host: correct and sum 200 images of 8 MB",
-        "3 GB to the program": "One host: a task returns an array of 3 GB to your script",
-    },
-    "four_hosts": {
-        "32 pairs": "Four hosts: make 64 arrays of 8 MB, and combine them in pairs",
-        "tree of 64": "Four hosts: make 64 arrays of 8 MB, and add them all up",
-        "1 GB to the program": "Four hosts: a task returns an array of 1 GB to your script",
-    },
+_HEADLINES = (
+    ("real_work", "real run", OURS, "One host: six small tasks with pandas, SciPy and scikit-learn"),
+    ("real_work", "real run", f"{OURS} warm", "One host: the same as a warm run"),
+    ("real_work", "200 frames of 8 MB", OURS, "One host: correct and sum 200 images of 8 MB"),
+    ("real_work", "3 GB to the program", OURS, "One host: a task returns an array of 3 GB to your script"),
+    ("four_hosts", "32 pairs", OURS, "Four hosts: create 64 arrays of 8 MB, and combine them in pairs"),
+    ("four_hosts", "tree of 64", OURS, "Four hosts: create 64 arrays of 8 MB, and add them all up"),
+    ("four_hosts", "1 GB to the program", OURS, "Four hosts: a task returns an array of 1 GB to your script"),
+)
+"""The question, row and MeshFlow's column of each line in the README, and a title that needs no method."""
+
+_LOOPS = {
+    OURS: f"{OURS}, a round with a task",
+    "DBOS step": "DBOS on SQLite, a round with a step",
+    "DBOS child workflow": "DBOS on SQLite, a round with a child workflow",
+    "Temporal": "Temporal, a round with an activity",
 }
-"""Some rows of these questions, with titles that need no method."""
+"""The figures of `durable_loop` in the README, by column."""
 
 _PLACE = re.compile(r"(<!-- measured: (\w+)(?: (\w+))? -->\n).*?(<!-- end -->)", re.DOTALL)
 
@@ -81,24 +86,25 @@ def filled(text: str) -> str:
 
 
 def headlines() -> str:
-    """The times of some rows in seconds, with the best one of each in bold."""
+    """The times of some rows, with the best one of each in bold."""
     lines = ["| Seconds; less is better | MeshFlow | Dask | Ray |", "|---|---:|---:|---:|"]
-    for question, titles in _HEADLINES.items():
-        figures = selected(_result(question), "time")["figures"]
+    for question, row, ours, title in _HEADLINES:
         seconds = {
             each["name"].replace(" distributed", ""): each["median"] / (1000 if each["unit"] == "ms" else 1)
-            for each in figures
+            for each in selected(_result(question), "time")["figures"]
         }
-        for row, title in titles.items():
-            times = [seconds[f"{system}, {row}"] for system in (OURS, "Dask", "Ray")]
-            cells = [f"**{each:.3g}**" if each == min(times) else f"{each:.3g}" for each in times]
-            lines.append(f"| {title} | {' | '.join(cells)} |")
-    one, four = map(_result, _HEADLINES)
-    origin = (
-        f"Medians, measured at commit {one['commit']} and {four['commit']}. Compare them only within a row: one host\n"
-        f"was {one['machine']['processor']}, and four were {four['machine']['processor']}."
-    )
-    return "\n".join([*lines, "", origin]) + "\n"
+        lines.append(_headline(title, [seconds[f"{system}, {row}"] for system in (ours, "Dask", "Ray")]))
+    loop = {each["name"]: each["median"] for each in _result("durable_loop")["figures"]}
+    lines += ["", f"| Milliseconds | {' | '.join(_LOOPS)} |", "|---|" + "---:|" * len(_LOOPS)]
+    lines.append(_headline("One round of a loop that survives a crash", [loop[name] for name in _LOOPS.values()]))
+    results = map(_result, ("real_work", "four_hosts", "durable_loop"))
+    origins = dict.fromkeys(f"{each['commit']} on {each['machine']['processor']}" for each in results)
+    return "\n".join([*lines, "", f"Medians, measured at commit {' and '.join(origins)}."]) + "\n"
+
+
+def _headline(title: str, times: list[float]) -> str:
+    cells = [f"**{each:.3g}**" if each == min(times) else f"{each:.3g}" for each in times]
+    return f"| {title} | {' | '.join(cells)} |"
 
 
 def selected(result: dict[str, Any], kind: str | None) -> dict[str, Any]:
