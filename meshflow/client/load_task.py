@@ -20,12 +20,14 @@ from datetime import date
 from pathlib import Path
 from typing import Any, cast
 
+from meshflow.client.load_checks import ReadCheck
 from meshflow.core.upkeep.schedules import definitions_marker
 from meshflow.core.upkeep.watches import SHARED
 from meshflow.dependencies.observer import observer
 from meshflow.errors import MeshflowError, StoreUnavailable, UsageError, WorkflowError
 from meshflow.ids import RunId
 from meshflow.interpreter import library_settings, misfit
+from meshflow.interpreter.installed_packages import software_for
 from meshflow.interpreter.process_environment import REMOVED, is_package_importing
 from meshflow.interpreter.variable_reads import replay_variables
 from meshflow.models.action import Action
@@ -45,11 +47,11 @@ from meshflow.pickling import manager_proxies, pickler
 from meshflow.processes.runner.import_log import ImportLog
 from meshflow.protocol import catalog, wire
 from meshflow.protocol.catalog import DEFINITIONS
-from meshflow.protocol.dependencies import INCIDENTAL, Dependency, Kind, decode
 from meshflow.protocol.graph import LOADER, WorkflowSpec
 from meshflow.protocol.parts import DATA
 from meshflow.protocol.profile import Profile, profile_of
 from meshflow.protocol.requests import Answer, GetBlob, PutBlob, Refused, Request, SetFields
+from meshflow.protocol.software import Role, Software
 from meshflow.session.connection.mesh import Mesh, NoMesh
 from meshflow.session.connection.task_slot import is_task_process
 from meshflow.session.runs.data import save_data
@@ -60,7 +62,6 @@ from meshflow.sources.script import current_folder
 from meshflow.sources.snapshot import Snapshot
 from meshflow.sources.stored_script import StoredScript
 from meshflow.tasks.script_selection import with_possible_scripts
-from meshflow.volumes import run_folders
 
 _MAX_INLINE_BYTES = 32 * 1024 * 1024
 """Larger definitions are sent before their record, so that they fit into messages."""
@@ -114,7 +115,9 @@ def with_loader(
     with packing_with(submission.environments if spec.environment in (HERE, NODE) else Environments()):
         packed = pack_dag(spec.name, Dag(LOADER, queue=spec.dag_queues[0], schema={task: None}), code=code)
     (loader,), of_tasks = packed.dags.values(), profile_of(next(iter(submission.dags.values())).spec.profile)
-    profile = replace(profile_of(loader.spec.profile), software=of_tasks.software)
+    profile = profile_of(loader.spec.profile)
+    is_flow = isinstance(task, LoadFlow)  # A flow has the packages with which it was registered.
+    profile = replace(profile, software=of_tasks.software if is_flow else _software(profile, of_tasks))
     others = loader.spec.other_profiles
     if isinstance(task, LoadScript):
         profile = task._with_imports(profile, of_tasks)
@@ -127,6 +130,14 @@ def with_loader(
         dags={LOADER: loader},
         data={},
     )
+
+
+def _software(*profiles: Profile) -> Software:
+    """The packages of a loader. It makes all imports of the script, also those that no task needs."""
+    packages = [package for each in profiles if each.software for package in each.software.packages]
+    needed = [module for each in profiles for module in each.modules]
+    needed += [each.module for each in packages if each.role is Role.NEEDED]
+    return software_for(needed, [each.module for each in packages])
 
 
 def _warn_of_dates(workflow: Workflow) -> None:
@@ -168,12 +179,13 @@ class LoadTask(BaseTask, ABC):
         if not os.path.isdir(self._folder):
             print(f"{self._folder}, where the schedule was added, is not on this host", file=sys.stderr)
         self.row = {name: store.get(name) for name in self.row}
+        reads = ReadCheck(self._folder)
         with working_in(self._folder), replay_variables(self._variables), packing_with(self._environments):
             try:
                 result = self._pack()
             finally:
-                if _lacks_folders():
-                    self._check_reads(observer.end())
+                if reads.is_needed:
+                    reads.check(observer.end())
         if result.shared_output:
             print(f"all runs of this watch write {result.shared_output}, so they run one at a time", file=sys.stderr)
         while True:
@@ -192,17 +204,6 @@ class LoadTask(BaseTask, ABC):
     @abstractmethod
     def _pack(self) -> Submission:
         """The workflow as it is now."""
-
-    def _check_reads(self, record: bytes) -> None:
-        """Fail as a fault of this host if the script has read other files than those of the schedule's folders."""
-        if not record or (folders := run_folders.active) is None:
-            return
-        advice = f"the script of the schedule needs a node there that serves the queue {self.queue!r}"
-        used = [each for each in decode(record).dependencies if each.kind not in (Kind.WROTE, Kind.APPENDED)]
-        folders.check_used(used, advice)
-        is_relative = any(each.kind is Kind.CWD and each.detail != INCIDENTAL for each in used)
-        if is_relative and not os.path.isdir(self._folder):
-            folders.check_used([Dependency(Kind.EXISTS, self._folder)], advice)
 
     def _store(self, client: "Session | _NodeClient", run: RunId, result: Submission) -> None:
         marker = definitions_marker(run)
@@ -246,10 +247,6 @@ class _NodeClient:
     def close(self) -> None:
         if self._mesh.session is not None:
             self._mesh.session.close()
-
-
-def _lacks_folders() -> bool:
-    return run_folders.active is not None and not run_folders.active.sees_all
 
 
 def _check_dags(stored: WorkflowSpec, now: WorkflowSpec) -> None:
@@ -313,6 +310,12 @@ class LoadScript(LoadTask):
         with script.import_context():  # They may be objects of its modules.
             self._arguments = pickler.dumps(dict(recipe.arguments))
 
+    @property
+    def shell_variables(self) -> dict[str, str]:
+        """The variables that the script has read from the shell of `schedule add`."""
+        saved = self._variables.items()
+        return {name: text for name, text in saved if text is not None and text != self._environment.get(name)}
+
     def _with_imports(self, profile: Profile, of_tasks: Profile) -> Profile:
         """The profile with which a fork server imports the script's packages in advance. A package may read variables
         when it is imported. So if the script computes a variable, each run must make the later imports itself."""
@@ -334,20 +337,22 @@ class LoadScript(LoadTask):
         folder = str(importer.unpack(self._snapshot.name, provider)) if self._snapshot and provider else ""
         _remove_task_settings()
         module_path = [*sys.path]
-        if _lacks_folders():
+        reads = ReadCheck(self._folder, os.path.dirname(self._path))
+        if reads.is_needed:
             observer.begin()
         try:
             return self.pack_in_process(folder)
         except MeshflowError as problem:
             if (cause := problem.__cause__) is not None:
                 traceback.print_exception(cause)
-            raise WorkflowError(str(problem)) from None
+            # With a missing package as the cause, the task goes to another node.
+            raise WorkflowError(str(problem)) from (problem if misfit.misses_package(problem) else None)
         finally:
             sys.path[:] = module_path
             observer.forget_imports()  # They have their original paths, but come from the snapshot.
             record = observer.end()
             observer.is_full = True  # The tasks of the run get another process.
-            self._check_reads(record)
+            reads.check(record)
 
     def pack_in_process(self, folder: str) -> Submission:
         """Load and pack the script in this process. Its snapshot is unpacked in `folder`."""

@@ -5,6 +5,7 @@ If this is impossible, the retry uses the code of the old run, and the plan cont
 does not contain the origin of its workflow, that is inferred from the stored code (`infer_origin`).
 """
 
+import os
 import random
 import sys
 import time
@@ -37,6 +38,7 @@ from meshflow.dependencies.paths import CodeVersion
 from meshflow.errors import NotRetryable, PeerError, UsageError, WorkflowError, WorkflowImportError, WorkflowNotFound
 from meshflow.ids import RunId, flow_run_id, new_run_id
 from meshflow.interpreter.loaded_modules import is_installed
+from meshflow.interpreter.variable_reads import replay_variables
 from meshflow.models.datastore import decode
 from meshflow.models.task import BaseTask
 from meshflow.models.workflow import Workflow, resolve_arguments
@@ -53,7 +55,7 @@ from meshflow.protocol.dependencies import OTHER_VERSIONS
 from meshflow.protocol.graph import DagDefinition, FlowOptions, Submitted, WorkflowSpec
 from meshflow.protocol.messages import RunOpen
 from meshflow.protocol.records import RunRecord, State
-from meshflow.protocol.requests import CreateRun, GetBlob, GetField, PutBlob, Refused, Request
+from meshflow.protocol.requests import CreateRun, GetBlob, GetField, LoadRun, PutBlob, Refused, Request
 from meshflow.session.runs.creation import creation_requests, run_id_in_errors, save_code
 from meshflow.session.runs.data import fetcher, save_data
 from meshflow.session.runs.durable import has_calls
@@ -347,7 +349,9 @@ class _Reloader:
             arguments = RetryArguments(submitted, sources, self._argument, changes)
         self.file_notes = arguments.notes
         declared = Environments(self._old_spec.environment if self._old_spec else "")
-        with working_in(submitted.loaded_in), packing_with(declared):  # A script may use relative paths.
+        saved = {name: text for name, text in self._schedule_variables().items() if name not in os.environ}
+        # A script may use relative paths.
+        with working_in(submitted.loaded_in), packing_with(declared), replay_variables(saved):
             packed = with_sources(self._pack(submitted, arguments.given, arguments.new), arguments.layers)
         packed = placed_like(packed, self._old_spec, self._client.mesh, is_dry=is_dry)
         submission = self.submission = _with_old_dag_name(packed, self._old_spec)
@@ -356,6 +360,23 @@ class _Reloader:
         if submitted.path and not self._old.source:
             self._compare_with_program(submission, arguments.changed)
         return _revision(self._client, self._old, submission, self._new, arguments.changed)
+
+    def _schedule_variables(self) -> Mapping[str, str]:
+        """The variables that a schedule has saved for its script, if the run is a scheduled run or a retry of one."""
+        run, spec = self._old, self._old_spec
+        while spec is None or not spec.loader:
+            earlier = self._client.ask(LoadRun(run.retry_of)) if run.retry_of else None
+            if not isinstance(earlier, RunRecord):
+                return {}
+            run, spec = earlier, _spec_of(self._client, earlier)
+        from meshflow.client.load_task import LoadScript
+
+        data = self._client.ask(GetBlob(run.run, f"dag/{spec.loader}"))
+        with suppress(PeerError, WorkflowImportError):  # The plan then names the values that have changed.
+            for task in tasks_of(wire.decode(DagDefinition, data)) if isinstance(data, bytes) else ():
+                if isinstance(task, LoadScript):
+                    return task.shell_variables
+        return {}
 
     def _revision_of_calls(self, spec: WorkflowSpec) -> Revision:
         from meshflow.client.edited_calls import with_edited_modules

@@ -238,8 +238,9 @@ class Schedules:
         placement = Placement(current_folder(), bool(here), pool or "")
         check_placement(submission, placement, self._client.mesh)
         submission = with_folders(submission, self._client.mesh)
+        queues = {task.queue for dag in submission.dags.values() for task in dag.spec.tasks}
         submission = placed(with_loader(submission, variables or {}, deferred), placement)
-        return with_loader_folders(submission, self._client.mesh, placement.folder)
+        return with_loader_folders(submission, self._client.mesh, placement.folder, queues)
 
     def _create(
         self, id: RunId, submission: "Submission", schedule: Schedule, keep_going: bool, first: Sequence[Request] = ()

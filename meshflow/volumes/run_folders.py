@@ -78,7 +78,7 @@ class RunFolders:
         """Whether an absolute path is in one of the folders."""
         return any(f"{path}/".startswith(f"{folder}/") for folder in self._by_path)
 
-    def check_used(self, used: Iterable[Dependency], advice: str = "") -> None:
+    def check_used(self, used: Iterable[Dependency]) -> None:
         """Compare the files that a task has used on this host with the files of the servers.
 
         Raises:
@@ -89,7 +89,7 @@ class RunFolders:
             if link is not None and (each.kind is Kind.APPENDED or link.state_of(each) != each.state):
                 raise VolumeFailed(
                     f"the task has used {each.name} on this host, but the run works in {link.folder}; "
-                    + (advice or self._advice(each.name))
+                    + self._advice(each.name)
                 )
 
     def _advice(self, path: str) -> str:

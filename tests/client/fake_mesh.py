@@ -17,6 +17,7 @@ from meshflow.protocol.client_messages import (
     Watch,
     Watched,
 )
+from meshflow.protocol.folders import AskFolder, FolderAnswer
 from meshflow.protocol.member import Member, Status
 from meshflow.protocol.messages import Message, RunOpen
 from meshflow.session.connection.mesh import Mesh
@@ -160,6 +161,8 @@ class FakeMesh:
             case Drain(number=number):
                 node.member = replace(node.member, is_draining=True)
                 return [Draining(number)]
+            case AskFolder(number=number):
+                return [FolderAnswer(number)]
             case RunOpen():
                 pass
             case _:

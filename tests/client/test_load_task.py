@@ -16,7 +16,9 @@ from meshflow.models.workflow import Workflow
 from meshflow.packing.bundles import load_task
 from meshflow.packing.submission import Submission, pack
 from meshflow.protocol import wire
+from meshflow.protocol.profile import profile_of
 from meshflow.protocol.requests import GetBlob, GetField
+from meshflow.protocol.software import Role
 from meshflow.session.runs.session import Session
 from meshflow.store.memory import MemoryStore
 
@@ -88,3 +90,11 @@ def test_only_environment_variables_read_by_script_are_recorded(
         pack(loaded(tmp_path))
     assert variables == {"BEAM": "beam", "ABSENT": None, "SAMPLE": "sample"}
     assert type(os.environ).__getitem__ is plain
+
+
+@pytest.mark.parametrize("deferred", [(), ("label",)])
+def test_loader_needs_the_packages_that_the_script_imports(tmp_path: Path, deferred: tuple[str, ...]) -> None:
+    packed = pack(loaded(tmp_path, f"import pluggy\n{SCRIPT}"), deferred=deferred)
+    software = profile_of(with_loader(packed, {}, deferred).dags[LOADER].spec.profile).software
+    assert software is not None
+    assert "pluggy" in [each.name for each in software.packages if each.role is Role.NEEDED]

@@ -96,6 +96,27 @@ def test_node_that_has_all_packages_uses_its_own_python(mesh: RealMesh) -> None:
         assert found == ([str(mesh.folder / "node")], "")
 
 
+WATCHED = """
+import json, meshflow
+from meshflow.client.load_task import with_loader
+from meshflow.models.workflow import Workflow
+from meshflow.packing.submission import pack
+
+packed = with_loader(pack(Workflow.from_name("./flow.py"), deferred=["name"]), {}, ["name"])
+with meshflow.Client() as client:
+    print(json.dumps([run.result() for run in [client.submit_packed(packed) for _ in range(4)]]))
+"""
+
+
+def test_script_of_a_watch_is_loaded_on_a_node_that_has_its_packages(mesh: RealMesh) -> None:
+    start(mesh, lacking={}, complete={"gauge": "1.0"})
+    python = python_with(mesh.folder / "own", gauge="1.0")
+    for top, inside in (("import gauge", "pass"), ("", "import gauge")):
+        flow = f"@workflow\ndef flow(name='a'): {inside}; return echo(gauge.__version__)"
+        mesh.write("flow.py", f"from meshflow import *\n{top}\n@task\ndef echo(value): return value\n{flow}")
+        assert run(mesh, python, ELSEWHERE + WATCHED)[0] == ["1.0"] * 4
+
+
 UNSEEN = """
 import importlib, json, meshflow
 from meshflow.tasks import ShellTask

@@ -125,6 +125,21 @@ def test_retry_of_scheduled_run_reuses_its_completed_tasks(
         assert planned.start().result()["files"] == []
 
 
+def test_retry_of_scheduled_run_has_the_saved_variables_that_the_shell_lacks(
+    client: Client, script: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    Path("raw/broken").touch()
+    packed = pack(Workflow.from_name(str(script), arguments={"folder": "raw"}))
+    run = client.submit_packed(with_loader(packed, {"ENERGY": "12"}))
+    assert finish(run) is State.FAILED
+    monkeypatch.delenv("ENERGY")
+    assert finish(retried := run.retry()) is State.FAILED
+    Path("raw/broken").unlink()
+    assert retried.retry().result()["words"][0] == "12"
+    monkeypatch.setenv("ENERGY", "13")
+    assert run.retry().result()["words"][0] == "13"
+
+
 def test_loading_a_script_does_not_search_the_folders_of_the_module_path(client: Client, script: Path) -> None:
     packed = pack(Workflow.from_name(str(script), arguments={"folder": "raw"}))
     run = client.submit_packed(with_loader(packed, {}))

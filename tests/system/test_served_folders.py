@@ -266,7 +266,12 @@ def flow():
 
 @pytest.mark.parametrize(
     "samples",
-    ["(Path(__file__).parent / 'data/new').read_text()", "''.join(p.name for p in Path().glob('data/*'))", "'new'"],
+    [
+        "''.join(p.name for p in Path('/tmp/outside').glob('*'))",
+        "(Path(__file__).parent / 'data/new').read_text()",
+        "''.join(p.name for p in Path().glob('data/*'))",
+        "'new'",
+    ],
 )
 def test_the_script_of_a_watch_needs_its_host_only_if_it_reads_the_project(project, samples):
     flow = f"""
@@ -284,7 +289,7 @@ def busy():
     command = "echo >> '{project.path}/busy'; until [ -e '{project.path}/go' ]; do sleep 0.05; done"
     ShellTask("busy", command, queue="near").map([dict(n=1), dict(n=2)])
 """
-    project.write({"flow.py": flow, "busy.py": HEAD + busy, "data/new": "new"})
+    project.write({"flow.py": flow, "busy.py": HEAD + busy, "data/new": "new", "../outside/new": ""})
     project.write({"data/new": "old", "data/old": ""}, "other")
     for host in project.hosts.values():
         (host.tmp / "a.arrived").touch()
@@ -299,7 +304,8 @@ def busy():
         project.meshflow("schedule", "watch", "/tmp/$name.arrived", "./flow.py", "--existing", "--quiet-for", "0.1s")
         if samples != "'new'":
             eventually(
-                lambda: written() or "has used" in project.meshflow("status", "@last", "-o", "json", code=None), "a try"
+                lambda: written() or "script uses" in project.meshflow("status", "@last", "-o", "json", code=None),
+                "a try",
             )
             project.write({"go": ""})
         eventually(written, "the run has ended")

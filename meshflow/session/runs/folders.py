@@ -12,7 +12,7 @@ import dataclasses
 import logging
 import os
 import socket
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from functools import cached_property, partial
 
 from meshflow.core.dispatch.constraints import match, requirements
@@ -63,18 +63,28 @@ def with_folders(
     return dataclasses.replace(submission, spec=spec, dags=dags)
 
 
-def with_loader_folders(submission: Submission, mesh: Mesh, current_folder: str) -> Submission:
+def with_loader_folders(
+    submission: Submission, mesh: Mesh, current_folder: str, task_queues: Collection[str] = ()
+) -> Submission:
     """A schedule whose loader knows the folders that its script may read: the volumes, the folder of the script, and
-    the current folder. The last two count only if a node of this host can run the loader."""
+    the current folder. The loader gets a queue by which it can reach the last two. `task_queues` are the queues of the
+    workflow's tasks."""
     name = submission.spec.loader
     if not name:
         return submission
+    if not mesh.is_offline:
+        mesh._request_status()  # Nodes may have come and gone.
     loader, folders = submission.dags[name], {folder.path: folder for folder in submission.spec.folders}
-    for path in sorted({os.path.dirname(submission.source), current_folder} - {"", "/", *folders}):
-        use = FolderUse(path, loader.spec.tasks[0].queue, "", reads=True, writes=False, is_builtin=False)
-        if folder := _Search(mesh, path, [use], submission.spec.origin_host, is_project=True, is_dry=True).own_folder():
-            folders[path] = folder
-    loader = replace(loader, spec=replace(loader.spec, folders=(*folders.values(),)))
+    (task,) = loader.spec.tasks
+    for path in dict.fromkeys((os.path.dirname(submission.source), current_folder)):
+        if path in ("", "/"):
+            continue
+        use = FolderUse(path, task.queue, "", reads=False, writes=False, is_builtin=False)
+        search = _Search(mesh, path, [use], submission.spec.origin_host, is_project=True, is_dry=True)
+        folder = folders.get(path) or search.folder(is_submitter=True)
+        if folder and (queue := search.loader_queue(folder, task_queues)):
+            folders[path], task = folder, task._replace(queue=queue)
+    loader = replace(loader, spec=replace(loader.spec, tasks=(task,), folders=(*folders.values(),)))
     return dataclasses.replace(submission, dags={name: loader})
 
 
@@ -116,13 +126,25 @@ class _Search:
             )
         return None
 
-    def own_folder(self) -> BoundFolder | None:
-        """The submitter's folder, if a node of the same host can run the tasks."""
-        is_able = all(
-            any(node.host == self._origin and not node.is_older for node in each) for each in self._able_nodes
+    def loader_queue(self, folder: BoundFolder, task_queues: Collection[str]) -> str:
+        """A queue by which a loader can reach the folder, if possible its present queue; empty: there is none.
+
+        A queue of the workflow's tasks comes next, because the run needs its nodes anyway. Then comes the queue that
+        most of the present nodes serve too, so that a script which reads nothing does not depend on one host.
+        """
+        (use,), (able,) = self._uses, self._able_nodes
+        if any(map(folder.is_served_by, able)):
+            return use.queue
+        if not folder.identity.is_local:
+            asked = [*{each.host: each for each in able if not each.is_older}.values()][:_MAX_ASKED]
+            if all(answer.is_same for answer in self._ask(asked, folder.identity).values()):
+                return use.queue
+        served = {queue for each in self._nodes if folder.is_served_by(each) and each.slots for queue in each.queues}
+        return max(
+            sorted(served),
+            key=lambda queue: (queue in task_queues, sum(queue in each.queues for each in able)),
+            default="",
         )
-        own = self._identify_here() if is_able and self._is_here(self._origin) else None
-        return None if own is None else BoundFolder(own, self._origin)
 
     def renewed(self, earlier: BoundFolder) -> BoundFolder:
         """The folder of an earlier run. The user may have replaced the folder, but an empty mount point is no
