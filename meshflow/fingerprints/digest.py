@@ -21,7 +21,6 @@ import dis
 import functools
 import os
 import sys
-import sysconfig
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from hashlib import blake2b
@@ -54,7 +53,9 @@ digests that stores of earlier formats contain."""
 _MESHFLOW = os.path.join(Path(__file__).parents[1], "")
 _EXAMPLES = os.path.join(_MESHFLOW, "examples", "")
 _INSTALLED = (f"{os.sep}site-packages{os.sep}", f"{os.sep}dist-packages{os.sep}")
-_STANDARD = tuple({os.path.join(sysconfig.get_path(name), "") for name in ("stdlib", "platstdlib")})
+_LIBRARY = os.path.dirname(os.__file__)
+_STANDARD = os.path.join(_LIBRARY, ""), os.path.join(sys.exec_prefix, sys.platlibdir, os.path.basename(_LIBRARY), "")
+"""The paths `stdlib` and `platstdlib` of `sysconfig`, whose data would take memory in each task process."""
 
 _IGNORED_CLASS_ATTRIBUTES = frozenset(
     (

@@ -10,7 +10,6 @@ Invariants:
 """
 
 import os
-import secrets
 import sys
 from collections.abc import Callable, Iterable
 from functools import partial
@@ -108,7 +107,7 @@ def initializing(initializer: Callable[..., object] | None, arguments: Iterable[
     if initializer is None:
         return lambda function: function
     try:
-        return partial(Initialized, secrets.token_hex(8), initializer, pickler.dumps(tuple(arguments)))
+        return partial(Initialized, os.urandom(8).hex(), initializer, pickler.dumps(tuple(arguments)))
     except pickler.ValueRefused as refused:
         raise pickler.ValueRefused("initargs", refused.reason) from None
 

@@ -27,7 +27,6 @@ from contextlib import contextmanager, suppress
 from functools import cache, partial
 from hashlib import blake2b
 from itertools import count
-from secrets import randbits
 from types import BuiltinMethodType, FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 from weakref import WeakSet
@@ -540,7 +539,7 @@ def _reseed(stream: Stream) -> None:
     elif stream.place and _attempt:
         _seed(stream.generator, _derive_seed(_attempt, f"{stream.place} {own}"))
     else:
-        _seed(stream.generator, randbits(8 * _SEED_BYTES))
+        _seed(stream.generator, random.SystemRandom().getrandbits(8 * _SEED_BYTES))
 
 
 def _derive_seed(seed: str, identity: object) -> int:
