@@ -184,7 +184,7 @@ def _is_for_nodes(dependency: Dependency, *, is_remote: bool) -> bool:
 
 
 def differences_of_files(wanted: Sequence[Dependency]) -> dict[Dependency, str]:
-    """As `Inspector.differences`, for files outside the snapshot. Nodes of 0.3.0 know it by this name."""
+    """As `Inspector.differences`, for files outside the snapshot. Clients of 0.4.0 call it by this name."""
     return differences_on_host(wanted)
 
 

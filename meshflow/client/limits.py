@@ -123,10 +123,7 @@ class Limits:
             _LOG.warning("no node is up, so the change is in the store of this host")
             return
         for member in reload_limits(self._mesh):
-            if member.is_older:
-                _LOG.warning("node %s runs an older MeshFlow, and gets no tasks that need a limit", member.name)
-            else:
-                _LOG.warning("node %s has not confirmed the change, and will read it from the store", member.name)
+            _LOG.warning("node %s has not confirmed the change, and will read it from the store", member.name)
 
 
 def _checked(name: str, count: int | None, rate: str | None) -> Limit:

@@ -27,7 +27,7 @@ from meshflow.session.runs.pages import run_pages
 from meshflow.session.runs.summary import Summaries
 from meshflow.system.node_paths import with_slashes
 from meshflow.tasks.calls_task import calls_of
-from meshflow.views.references import LAST, Ambiguous, NotFound
+from meshflow.views.references import LAST, NotFound
 from meshflow.views.work import KEPT
 
 if TYPE_CHECKING:
@@ -71,11 +71,9 @@ def find_run_of_user(client: "Session", reference: str, user: str) -> RunRecord:
 
     Raises:
         NotFound: the user has no such run.
-        Ambiguous: several runs match, or the user's newest run may have lost its user.
+        Ambiguous: several runs match.
     """
     for record in chain.from_iterable(all_runs(client, None if reference == LAST else reference)):
-        if not record.user and client.mesh.has_older_nodes():
-            raise Ambiguous(f"run {record.run} has no user, because nodes of version 0.3.0 record none; give an id")
         if matches_user(record.user, user) and (reference != LAST or record.part_of is None):
             return record
     if not matches_user((record := client.run(reference).record).user, user):

@@ -104,7 +104,7 @@ class MeshHealth:
             self._miss_earlier(wall_at)
         self._close_returned()
         me = self._membership.me
-        peers = [each for each in self._membership.nodes() if not each.is_older and each.id != me.id]
+        peers = [each for each in self._membership.nodes() if each.id != me.id]
         reporter = min([me, *peers], key=_rank)
         self._symptoms = {
             node: each for node, each in self._symptoms.items() if self._round - each[1] <= _SYMPTOM_ROUNDS

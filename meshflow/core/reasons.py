@@ -86,7 +86,6 @@ _MISMATCHES: dict[int, str] = {
     Mismatch.PACKAGES: "cannot load its code",
     Mismatch.AVOIDED: "has failed such tasks",
     Mismatch.FOLDER: "lacks its folder",
-    Mismatch.VERSION: "is too old to check its folder",
 }
 
 NO_GUESTS = "nodes with a lifetime, as in batch jobs, get a task with at_most_once only if it has a duration"
@@ -237,8 +236,6 @@ class Node(NamedTuple):
     """The names of the tasks that wait for their environment, each with the name of this."""
     owned: Mapping[RunId, Waits | None] = {}
     """The runs that it manages, each with its report if there is one."""
-    reports_waits: bool = True
-    """False: it is of version 0.3.0."""
     folder_waits: Mapping[str, str] = {}
     """The folders for which running tasks wait, by the names of the tasks."""
     lending: Collection[tuple[RunId, int]] = ()
@@ -302,7 +299,7 @@ def waits_of(dag: "DagRun", nodes: Sequence[Node]) -> TaskWaits:
     owner = next((node for node in nodes if dag.run in node.owned), None)
     if owner is None:
         return TaskWaits()
-    usual = Wait(TaskState.QUEUED if owner.reports_waits else None, owner.name, owner.is_behind)
+    usual = Wait(TaskState.QUEUED, owner.name, owner.is_behind)
     return TaskWaits(usual, owner.owned[dag.run], len(dag.tasks))
 
 

@@ -9,7 +9,7 @@ class Wait(NamedTuple):
     """What the owner says about a task that waits according to the log."""
 
     state: int | None = None
-    """Its `TaskState`; None: the owner has not answered, or is of version 0.3.0."""
+    """Its `TaskState`; None: the owner has not answered."""
     owner: str = ""
     is_behind: bool = False
     """Whether the owner sends no jobs at all, because of backpressure from the store."""

@@ -1,7 +1,7 @@
 """The packed workflow of a flow. It is sent with the run of flows that will start it, and saved in the store.
 
 Runs are made by `packing.submission.pack`, from the frozen script of the flow. A flow also has its dags *by value*,
-with all their modules inside. Versions up to 0.3.0 know only this form, a template has no other, and content keys are
+with all their modules inside. Versions up to 0.3.0 stored only this form, a template has no other, and content keys are
 computed from it.
 """
 

@@ -261,7 +261,7 @@ def spawn(folder: str, command: list[str], variables: dict[str, str], cwd: str) 
 
 def detach(folder: str, command: list[str], variables: dict[str, str], cwd: str, restarts: bool) -> dict[str, Any]:
     """Start a node that outlives this process. Returns its `identity`, with that of its `supervisor` if it `restarts`
-    after a crash (`node_supervisor.py`). A node with a lifetime, or of MeshFlow 0.3.0, gets no supervisor."""
+    after a crash (`node_supervisor.py`). A node with a lifetime gets no supervisor."""
     if restarts and "-m" in command and "--lifetime" not in command:
         supervisor = [*command[: command.index("-m")], "-m", "meshflow.machines.node_supervisor"]
         launch = {"folder": folder, "command": command, "variables": variables, "cwd": cwd}

@@ -73,7 +73,7 @@ _BOUND: Any = 3
 """The key which says that the tasks must not start in another folder than `FOLDER`."""
 
 _DECLARED: Any = 4
-"""The key for the digest of the declared environment of its tasks, which nodes of 0.3.0 check."""
+"""The key for the digest of the declared environment of its tasks. It is part of the stored form."""
 
 _CONTEXT: Any = 6
 """The key for the encoded `CallContext`."""

@@ -180,8 +180,8 @@ class NodeStatus(Struct, tag=24):
     hindrances: tuple[Hindrance, ...] = ()
     waiting_for_permanent: dict[str, int] = field(default_factory=dict)
     """The part of `waiting` that no node with a lifetime may run."""
-    waits: tuple[Waits, ...] | None = None
-    """Why the tasks of its dag runs wait. None: the node is of version 0.3.0."""
+    waits: tuple[Waits, ...] = ()
+    """Why the tasks of its dag runs wait."""
     folder_waits: tuple[tuple[Attempt, str], ...] = ()
     """Those of `running` that wait for the host that serves their folder, each with the folder and that host."""
     progress: tuple[tuple[Attempt, float, float], ...] = ()

@@ -48,7 +48,7 @@ class BoundFolder(Struct, tag=164):
 
     def is_served_by(self, member: Member) -> bool:
         """Whether this node may be asked for a ticket."""
-        return member.host == self.server and not member.is_keeper and not member.is_older
+        return member.host == self.server and not member.is_keeper
 
     def __str__(self) -> str:
         return f"{self.identity.path.decode(errors='replace')} on {self.server}"

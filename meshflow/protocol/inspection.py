@@ -49,7 +49,7 @@ class Folder(Struct):
     """Why it cannot even be read."""
     exists: bool = True
     identity: FolderIdentity | None = None
-    """With `mark` as its marker. None: there is no mark, or the inspector is of version 0.3.0."""
+    """With `mark` as its marker. None: there is no mark."""
 
 
 class Gpus(Struct):

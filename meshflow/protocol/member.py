@@ -7,7 +7,7 @@ from typing import NamedTuple
 from meshflow.ids import NodeId
 from meshflow.protocol.replicas import ReplicaOffer
 from meshflow.protocol.structs import Struct, replace
-from meshflow.version import FEATURES_BUILD, OLDEST_BUILD
+from meshflow.version import OLDEST_BUILD
 
 MAX_FURTHER_HOSTS = 7
 """The most further addresses of a member that are announced and tried."""
@@ -143,11 +143,6 @@ class Member(Struct, tag=46):
         return self.build < OLDEST_BUILD and not self.is_keeper
 
     @property
-    def is_older(self) -> bool:
-        """Whether it is of the release before, which manages only the runs of the queues that it serves."""
-        return self.build < FEATURES_BUILD
-
-    @property
     def may_own(self) -> bool:
         """Whether it takes on runs and schedules."""
         return not self.is_draining and not self.is_guest
@@ -169,7 +164,7 @@ def with_fallback_queues(living: Sequence[Member]) -> Sequence[Member]:
     unserved = [queue for queue in MANAGEMENT_QUEUES if not any(queue in each.queues for each in able)]
     if not unserved:
         return living
-    fallbacks = {each.id: replace(each, queues=(*each.queues, *unserved)) for each in able if not each.is_older}
+    fallbacks = {each.id: replace(each, queues=(*each.queues, *unserved)) for each in able}
     return [fallbacks.get(each.id, each) for each in living]
 
 

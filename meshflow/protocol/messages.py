@@ -229,11 +229,11 @@ class Finished(Struct, tag=40):
     needs: str = ""
     """A line for each of the rows, with what its functions say that it needs; empty: there are no such functions."""
     is_out_of_memory: bool = False
-    """`Cause.OUT_OF_MEMORY`, for version 0.3.0. `usage` has the peak."""
+    """Unused; it keeps its position."""
     kept: tuple[TaskEnded, ...] = ()
     """The ends of the instances whose receipts hold, each with the number of its row as its `task`."""
     is_unloadable: bool = False
-    """`Cause.UNLOADABLE`, for version 0.3.0."""
+    """Unused; it keeps its position."""
     length: int = 0
     """That of the list that it has returned, for pools; 0: unknown."""
     error: bytes = b""

@@ -1,10 +1,10 @@
 """Writes outcomes into messages and log entries, and reads them back. No other module takes a `reason` apart.
 
-Up to stored format 13, an outcome was only the text `reason` and a few flags. Both are still written, so that nodes of
-version 0.3.0 understand every message. The typed part travels beside them, as `OutcomeFacts`:
+Up to stored format 13, an outcome was only the text `reason` and a few flags. The text is still there, and
+the typed part travels beside it, as `OutcomeFacts`:
 
     reason      the summary, the lines of the details, and one line for each note
-    facts       cause, error, notes and task; None: the outcome is `PLAIN`, or the writer is older
+    facts       cause, error, notes and task; None: the outcome is `PLAIN`, or the log is older
 
 Invariants:
 1. With facts, no word of the text influences the outcome.
@@ -81,13 +81,8 @@ _CALL_STARTS = {Cause.UNLOADABLE: "the function cannot be loaded: ", Cause.MISSI
 
 def with_outcome(carrier: C, outcome: Outcome) -> C:
     """The report or log entry with this outcome in place of its own."""
-    cause, flags = outcome.cause, {}
-    if isinstance(carrier, Finished):
-        flags = {"is_out_of_memory": cause is Cause.OUT_OF_MEMORY, "is_unloadable": cause is Cause.UNLOADABLE}
-    elif isinstance(carrier, TaskEnded):
-        flags = {"is_interrupted": cause is Cause.INTERRUPTED and carrier.retry}
     facts = None if outcome == PLAIN else _facts(outcome)
-    return replace(carrier, reason=encode_reason(outcome), facts=facts, **flags)
+    return replace(carrier, reason=encode_reason(outcome), facts=facts)
 
 
 def read_outcome(carrier: Carrier | RunRecord) -> Outcome:
@@ -187,7 +182,7 @@ _FACTS_MARK = b"\0facts"
 
 
 def call_error(pickled: bytes, facts: OutcomeFacts, message: str, traceback: str) -> list[bytes | str]:
-    """The result of a failed call. Clients of version 0.3.0 expect exactly three elements, so the facts follow the end
+    """The result of a failed call. Clients expect exactly three elements, so the facts follow the end
     of the pickled exception, where unpickling ignores them."""
     data = pickled + _FACTS_MARK + to_line(facts).encode() + _FACTS_MARK
     return [data, _CALL_STARTS.get(facts.cause, "") + message, traceback]
@@ -262,9 +257,7 @@ def _report_flags(report: Finished) -> Cause | None:
         return Cause.DECLINED
     if report.state is State.SKIPPED:
         return Cause.LEFT_OUT
-    if report.is_unloadable:
-        return Cause.UNLOADABLE
-    return Cause.OUT_OF_MEMORY if report.is_out_of_memory else None
+    return None
 
 
 def _entry_flags(entry: TaskEnded) -> Cause | None:

@@ -230,8 +230,8 @@ PLAIN = Outcome(Cause.NONE)
 
 
 class OutcomeFacts(Struct, tag=162, gc=False):
-    """An outcome without its text. Messages and log entries have the text in `reason`, where nodes of version 0.3.0
-    expect it, so a traceback is sent and stored only once. `outcome_adapter.py` joins the two parts."""
+    """An outcome without its text. Messages and log entries have the text in `reason`,
+    so a traceback is sent and stored only once. `outcome_adapter.py` joins the two parts."""
 
     cause: Cause
     error: ErrorInfo | None = None

@@ -256,7 +256,7 @@ class TaskEnded(Struct, tag=62):
     """With `rows`: a line for each, with what its functions say that it needs. With `retry`: the attempt has run out of
     memory, or a guest has cut it (LOST), and the next one needs this. Empty: nothing changes."""
     is_interrupted: bool = False
-    """`Cause.INTERRUPTED` with `retry`, for version 0.3.0."""
+    """`Cause.INTERRUPTED` with `retry`, in logs without `facts`."""
     is_excused: bool = False
     """With `retry`: the task is not to blame, so this counts neither among its retries nor among its losses."""
     error: bytes = b""

@@ -38,12 +38,11 @@ class Mismatch(IntEnum):
     PACKAGES = 6
     AVOIDED = 7
     FOLDER = 8
-    VERSION = 9
 
     @property
     def is_preference(self) -> bool:
         """Whether the node would get the job if there were no better one."""
-        return self in (Mismatch.UNHEALTHY, Mismatch.PACKAGES, Mismatch.AVOIDED, Mismatch.VERSION)
+        return self in (Mismatch.UNHEALTHY, Mismatch.PACKAGES, Mismatch.AVOIDED)
 
 
 class PassedOver(NamedTuple):

@@ -98,8 +98,8 @@ def with_pause(record: RunRecord, request: PauseRun) -> RunRecord:
 
 
 def as_stored(record: RunRecord) -> RunRecord:
-    """The record of a foreground run is stored with a queue that no node serves, because nodes of version 0.3.0 do not
-    know `foreground`, and would claim the run."""
+    """The record of a foreground run is stored with a queue that no node serves, so that no node claims the run.
+    This is part of the stored format."""
     return replace(record, queue=f"{record.foreground}:{record.queue}") if record.foreground else record
 
 

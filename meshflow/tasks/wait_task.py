@@ -54,7 +54,7 @@ class WaitTask(BaseTask):
             UsageError: the value has another type, or no owner has held this task back.
         """
         if self._ended_wait is None:
-            raise UsageError(f"wait_for({self._wait_name!r}) works only in a run, on nodes newer than version 0.3.0")
+            raise UsageError(f"wait_for({self._wait_name!r}) works only in a run")
         if self._ended_wait.value is None:
             raise NoValueSent(f"no value for {self._wait_name!r} was sent within the timeout of {self._wait_s:g} s")
         return Action.of(unpack_value(self._ended_wait.value, self._wait_type))

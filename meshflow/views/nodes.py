@@ -8,7 +8,6 @@ from collections.abc import Iterable, Sequence
 from meshflow.core.reasons import node_command
 from meshflow.protocol.client_messages import NodeStatus
 from meshflow.protocol.member import Member, Status, upgrade_steps, with_fallback_queues
-from meshflow.protocol.older_status import with_plain_queues
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.replicas import ReplicaState
 from meshflow.protocol.resources import CPUS, DURATION, amounts_of, cpus_of, size_text, total_of
@@ -33,7 +32,7 @@ class NodeReport(Struct):
     @classmethod
     def of(cls, member: Member, status: NodeStatus | None) -> "NodeReport":
         """The report of a node about itself takes precedence over the reports of other nodes."""
-        return cls(member, None) if status is None else cls(status.member, with_plain_queues(status))
+        return cls(member, None) if status is None else cls(status.member, status)
 
     @property
     def busy_slots(self) -> int:

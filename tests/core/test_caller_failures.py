@@ -11,6 +11,8 @@ from meshflow.protocol.blob_messages import BlobsDone
 from meshflow.protocol.effects import Send
 from meshflow.protocol.member import NO_DISK, PoolOffer
 from meshflow.protocol.messages import Cancel, Holding, Offer, Owned, ReportsAck, Returned, Wanted, Work
+from meshflow.protocol.outcome_adapter import with_outcome
+from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State, Usage, Value
 from meshflow.protocol.resources import MAX_AMOUNT
 from meshflow.protocol.structs import replace
@@ -85,7 +87,8 @@ def test_at_most_once_call_returned_unstarted_is_redispatched() -> None:
 def test_call_out_of_memory_waits_for_a_job_of_a_larger_pool(pool: PoolOffer, wanted: list[tuple[str, str]]) -> None:
     calling, _, attempt = out(b"7")
     calling.caller.set_members([member(ANN, resources=f"cpus=2 memory={1 << 30}", pools=(pool,))])
-    calling.report(ANN, replace(failed(attempt), is_out_of_memory=True, usage=Usage(cpu_s=0.1, peak_bytes=1 << 30)))
+    out_of_memory = with_outcome(failed(attempt), Outcome(Cause.OUT_OF_MEMORY))
+    calling.report(ANN, replace(out_of_memory, usage=Usage(cpu_s=0.1, peak_bytes=1 << 30)))
     assert ([(each.queue, each.needs) for each in calling.caller.wanted], len(calling.pop_ended())) == (
         wanted,
         not wanted,

@@ -14,7 +14,6 @@ from meshflow.protocol.events import ResultDiscarded
 from meshflow.protocol.jobs import Input, InstanceJob
 from meshflow.protocol.messages import Cancel, Completed, Returned
 from meshflow.protocol.records import State, Stop, TaskEnded, TaskStarted, Value, ValuesLost
-from meshflow.version import BUILD, OLDEST_BUILD
 from tests.core.builders import ANN, BOB, RUN, attempt, dag, ended, finished, member, task
 from tests.core.driven import DrivenDag
 
@@ -188,33 +187,33 @@ ROWS = (Value(b"row 0"), Value(b"row 1"))
 DARK = Value(b"", "dark", 8_000_000, ANN)
 
 
-def with_nodes(driven: DrivenDag, build: int = BUILD) -> DrivenDag:
-    driven.dispatcher.set_members([member(node, build=build) for node in (ANN, BOB)])
+def with_nodes(driven: DrivenDag) -> DrivenDag:
+    driven.dispatcher.set_members([member(node) for node in (ANN, BOB)])
     driven.begin()
     driven.queued()
     return driven
 
 
-def two_maps(build: int = BUILD, more_edges: str = "") -> DrivenDag:
+def two_maps(more_edges: str = "") -> DrivenDag:
     """The instances of `a` are 3, which has ended, and 4. Those of `b` are 5 and 6, and are not in the store yet."""
     spec = dag("a b c", f"a>b b>c {more_edges}", task("a", splits=()), task("b", splits=("a",), follows=("a",)))
-    driven = with_nodes(DrivenDag(spec, ended(0, rows=ROWS), ended(3)), build)
+    driven = with_nodes(DrivenDag(spec, ended(0, rows=ROWS), ended(3)))
     driven.hand_out(1)
     driven.report(finished(attempt(1), rows=ROWS, follows=True, ended_at=1001.001))
     return driven
 
 
-def with_dark_frame(build: int = BUILD) -> DrivenDag:
-    return with_nodes(DrivenDag(dag("a b c dark", "a>b dark>b b>c"), ended(3, value=DARK)), build)
+def with_dark_frame() -> DrivenDag:
+    return with_nodes(DrivenDag(dag("a b c dark", "a>b dark>b b>c"), ended(3, value=DARK)))
 
 
 def test_instance_gets_the_same_job_in_a_chain_as_alone() -> None:
-    chained, alone = two_maps(), two_maps(OLDEST_BUILD)
+    chained, alone = two_maps(), two_maps()
     chained.write()
-    alone.write()
     chain, first = chained.job(4), alone.job(4)
+    alone.write()
     alone.report(finished(attempt(4)), first=2)
-    assert isinstance(first, InstanceJob), "an older node gets no such chain"
+    assert isinstance(first, InstanceJob)
     assert (chain.single(0), chain.single(1, Value(b"result"))) == (first, alone.job(6))
 
 
@@ -222,9 +221,9 @@ def test_instance_is_not_chained_before_its_number_is_in_the_store() -> None:
     assert two_maps().job(4).attempts == (attempt(4),)
 
 
-@pytest.mark.parametrize(("node", "build", "count"), [(ANN, BUILD, 3), (BOB, BUILD, 1), (ANN, OLDEST_BUILD, 1)])
-def test_task_with_further_large_input_is_chained_only_where_that_input_is(node, build: int, count: int) -> None:
-    assert len(with_dark_frame(build).job(0, node).attempts) == count
+@pytest.mark.parametrize(("node", "count"), [(ANN, 3), (BOB, 1)])
+def test_task_with_further_large_input_is_chained_only_where_that_input_is(node, count: int) -> None:
+    assert len(with_dark_frame().job(0, node).attempts) == count
 
 
 def test_results_of_a_chain_are_discarded_after_the_loss_of_a_further_input() -> None:
@@ -269,11 +268,10 @@ def test_longer_tasks_are_chained_if_they_return_large_values(seconds: float, si
     assert length.limit == limit
 
 
-@pytest.mark.parametrize(("build", "count"), [(BUILD, 3), (OLDEST_BUILD, 1)])
-def test_returned_chain_is_sent_again_and_its_later_tasks_keep_their_numbers(build: int, count: int) -> None:
-    driven = with_nodes(DrivenDag(dag("a b c", "a>b b>c")), build)
+def test_returned_chain_is_sent_again_and_its_later_tasks_keep_their_numbers() -> None:
+    driven = with_nodes(DrivenDag(dag("a b c", "a>b b>c")))
     driven.report(*map(Returned, driven.job(0).attempts))
     attempts = driven.job(0).attempts
-    assert attempts == (attempt(0, 2), attempt(1), attempt(2))[:count]
+    assert attempts == (attempt(0, 2), attempt(1), attempt(2))
     assert driven.report(*map(finished, attempts), first=4) == []
-    assert driven.fold.done_count == count
+    assert driven.fold.done_count == 3

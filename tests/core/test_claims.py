@@ -153,7 +153,9 @@ def test_run_on_unserved_queue_is_not_claimed(queue: str, fields: dict[str, obje
     assert claims(replace(WORKER, **fields)).consider(workflow_record(queue=queue), CLIENT, LATER) == []
 
 
-@pytest.mark.parametrize("others", [(), (member(ANN, is_draining=True),), (member(ANN, queues=("task",), build=9),)])
+@pytest.mark.parametrize(
+    "others", [(), (member(ANN, is_draining=True),), (member(ANN, queues=("task",), build=BUILD - 1),)]
+)
 def test_any_permanent_node_manages_the_default_queues_while_no_node_serves_them(others) -> None:
     assert claims(WORKER, *others).consider(record_of(ANN), None, LATER) != []
     assert claims(WORKER, *others).consider(dag_record(), None, LATER) == reading(RUN, "dag/d")

@@ -80,10 +80,8 @@ def test_a_traceback_is_stored_once_and_a_plain_outcome_not_at_all() -> None:
     assert with_outcome(ended(0), PLAIN) == ended(0)
 
 
-def test_older_nodes_get_their_flags_and_every_note() -> None:
-    assert with_outcome(finished(ATTEMPT), Outcome(Cause.OUT_OF_MEMORY)).is_out_of_memory
-    assert with_outcome(finished(ATTEMPT), Outcome(Cause.UNLOADABLE)).is_unloadable
-    assert with_outcome(ended(0, retry=True), Outcome(Cause.INTERRUPTED)).is_interrupted
+def test_logs_without_facts_keep_their_flag_and_every_note() -> None:
+    assert read_outcome(ended(0, State.LOST, retry=True, is_interrupted=True)).cause is Cause.INTERRUPTED
     reason = encode_reason(PLAIN.with_notes(Note(topic, "x") for topic in WORDINGS))
     assert [note.topic for note in read_outcome(ended(0, reason=reason)).notes] == [*WORDINGS]
     assert read_note(Noted(note_entry(Note(Topic.HOSTS, "x")).text)) == Note(Topic.HOSTS, "x")

@@ -14,7 +14,7 @@ from meshflow.protocol.messages import Finished, Signal, SignalAnswer
 from meshflow.protocol.records import State, Stop, Value
 from meshflow.protocol.structs import replace
 from meshflow.protocol.task_calls import AWAIT_CALLS, CALL, CallEnds, CancelCall, ReadEnds, StartCall
-from meshflow.version import BUILD, OLDEST_BUILD
+from meshflow.version import BUILD
 from tests.core.builders import ANN, BOB, ME, RUN, member
 from tests.core.driven import DrivenDag
 
@@ -104,12 +104,10 @@ def test_a_call_beyond_a_limit_is_refused(settings, options, error):
     assert error in run.ask(3, call("y", **options))[0].error
 
 
-def test_no_call_is_logged_that_is_invalid_or_that_an_older_node_might_read():
+def test_no_call_is_logged_that_is_invalid():
     run = Calling()
     run.start_all()
     assert "is invalid" in run.ask(0, call("x", "unknown"))[0].error
-    run.driven.dispatcher.set_members([member(BOB, build=OLDEST_BUILD)])
-    assert "upgrade the node" in run.ask(0, call("x"))[0].error
     assert run.fold.total_count == 3
 
 

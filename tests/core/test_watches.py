@@ -46,7 +46,8 @@ def test_watcher_is_on_the_host_of_the_watch_if_a_node_there_can_do_it():
     unable = [replace(ann, queues=("task",)), replace(ann, is_draining=True)]
     assert watcher_of(WATCH, [bob, ann]) == ANN
     assert watcher_of(WATCH, [*unable, bob]) == BOB
-    assert watcher_of(WATCH, unable) is None
+    assert watcher_of(WATCH, unable) == ANN  # No node serves its queue.
+    assert watcher_of(WATCH, [replace(ann, is_draining=True)]) is None
     assert watcher_of(WATCH._replace(is_active=False), [ann]) is None
 
 

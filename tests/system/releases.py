@@ -12,7 +12,7 @@ import pytest
 from tests.skips import needs
 from tests.system.real_mesh import PACKAGE, RealMesh
 
-RELEASES = {"0.1.0": "ea6b5d2", "0.2.0": "dbb4b7f", "0.3.0": "3b33ad4"}
+RELEASES = {"0.1.0": "ea6b5d2", "0.2.0": "dbb4b7f", "0.3.0": "3b33ad4", "0.4.0": "06127d3"}
 *OUTDATED_RELEASES, RELEASE_BEFORE = RELEASES.values()
 
 

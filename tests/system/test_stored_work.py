@@ -25,7 +25,7 @@ from tests.system.releases import source_of, using
 
 pytestmark = pytest.mark.system
 
-RELEASES = {"0cdfa20": 1, "ea6b5d2": 1, "dbb4b7f": 6, "3b33ad4": 12}
+RELEASES = {"0cdfa20": 1, "ea6b5d2": 1, "dbb4b7f": 6, "3b33ad4": 12, "06127d3": 18}
 """The format of the store, by commit. Each release is added here."""
 
 BETWEEN = {

@@ -75,14 +75,6 @@ def test_queues_name_the_runs_that_wait_for_them(page: TestClient) -> None:
     assert (gpu["nodes"], [(run["id"], run["count"]) for run in gpu["runs"]]) == ([], [(OPEN.run, 1)])
 
 
-def test_tasks_that_no_guest_may_take_wait_on_their_own_queue() -> None:
-    mesh = FakeMesh()
-    mesh.alice.waiting = {"gpu": 1, "gpu (on nodes without a lifetime)": 2}  # As version 0.3.0 reports it.
-    with Client(Config(), mesh=mesh.connect()) as client:
-        queues = TestClient(application(client), base_url=HERE).get("/api/v1/queues").json()["items"]
-    assert {each["id"]: each["waiting"] for each in queues if each["waiting"]} == {"gpu": 3}
-
-
 def test_run_exposes_slot_usage_and_paginated_tasks(page: TestClient) -> None:
     slots = page.get(f"/api/v1/runs/{RUN}/slots").json()
     assert sorted(bar["task"] for slot in slots["items"] for bar in slot["bars"]) == ["print", "put"]

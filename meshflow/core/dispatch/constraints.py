@@ -71,7 +71,7 @@ class Constraints(NamedTuple):
 
     def unserved_folder(self, members: Iterable[Member]) -> str:
         """One of the `folders` whose host is down or draining; empty: there is none."""
-        hosts = {each.host for each in members if not (each.is_draining or each.is_keeper or each.is_older)}
+        hosts = {each.host for each in members if not (each.is_draining or each.is_keeper)}
         return next((folder for host, folder in self.folders if host not in hosts), "")
 
     @property
@@ -122,8 +122,6 @@ def match(constraints: Constraints, members: Sequence[Member]) -> Match:
         mismatches.update({each.id: mismatch for each in able if cost(each) > best})
         return [each for each in able if each.id not in mismatches]
 
-    if servers := dict(constraints.folders):  # An older node would use whatever its host has at the path.
-        able = prefer(lambda each: each.is_older and each.host not in servers, Mismatch.VERSION)
     harmless = ("", common_ailment(members))  # If most nodes have the same problem, their hosts are not the cause.
     able = prefer(lambda each: each.ailment not in harmless, Mismatch.UNHEALTHY)
     if packages := constraints.packages:

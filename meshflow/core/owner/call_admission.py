@@ -87,9 +87,6 @@ class CallAdmission:
 
     def _problems(self, task: int, own: Sequence[TaskSpec]) -> Iterator[str]:
         calls, settings = self._fold.calls, self._settings
-        for member in self._dispatcher.members.values():
-            if member.is_older:
-                yield f"node {member.name} runs an older MeshFlow, in which tasks cannot call tasks; upgrade the node"
         if calls.depth_of(task) >= settings.max_call_depth:
             yield f"calls are nested {settings.max_call_depth} deep, which is the limit; does the recursion end?"
         if len(calls.specs) + len(own) > settings.max_called_tasks:

@@ -141,11 +141,8 @@ class JobFactory:
             recomputable=recomputable(run, (first, *more), (inputs, *more_inputs)) if may_recompute else (),
             more_number=0 if run.attempts[more[0]] == run.attempts[first] else run.attempts[more[0]] + 1,
         )
-        if not (blobs := chain.blobs) and not chain.more_inputs and not chain.more_number:
-            return chain
-        is_older = self._to not in members or members[self._to].is_older  # It would ignore all three.
-        blob_bytes = sum({value.blob: value.size_bytes for value in blobs}.values())
-        return None if is_older or blob_bytes > _MAX_CHAIN_BLOB_BYTES else chain
+        blob_bytes = sum({value.blob: value.size_bytes for value in chain.blobs}.values())
+        return None if blob_bytes > _MAX_CHAIN_BLOB_BYTES else chain
 
     def _later_inputs(
         self, previous: int, tasks: Sequence[int], members: Mapping[NodeId, Member]

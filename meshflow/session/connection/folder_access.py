@@ -61,7 +61,7 @@ def _inspect(mesh: Mesh, host: str, wanted: Sequence[Dependency]) -> dict[Depend
 
 def folders_at(mesh: Mesh, path: str) -> Iterator[BoundFolder]:
     """The folders that other hosts have at this path, beginning with the nearest host."""
-    nodes = {each.host: each for each in mesh.living() if not each.is_keeper and not each.is_older}
+    nodes = {each.host: each for each in mesh.living() if not each.is_keeper}
     nearest = nodes.pop(mesh.nearest_host(), None)
     unseen = FolderIdentity(os.fsencode(path), "")
     for group in ([nearest] if nearest else [], [*nodes.values()][:_MAX_ASKED]):

@@ -282,10 +282,6 @@ class Mesh:
             member for member in list(self._members.values()) if member.status in (Status.ALIVE, Status.SUSPECT)
         )
 
-    def has_older_nodes(self) -> bool:
-        """Whether a node of the release before is or was a member, according to the latest messages."""
-        return any(each.is_older for each in list(self._members.values()))
-
     def node_name(self, node: NodeId) -> str:
         """The name of a node, or the beginning of its id if nobody knows the name; empty for no node."""
         if node and node not in self._names and node not in self._looked_up and self._can_look_up():
@@ -394,8 +390,8 @@ class Mesh:
 
     def dismiss(self, lost: Sequence[Member]) -> bool:
         """End the warnings about these lost nodes. Returns whether a node has confirmed this."""
-        nodes, ids = [each for each in self.living() if not each.is_older], tuple(each.id for each in lost)
-        return bool(self.ask_each(nodes, lambda _, number: Health(number, dismissed=ids)))
+        ids = tuple(each.id for each in lost)
+        return bool(self.ask_each(self.living(), lambda _, number: Health(number, dismissed=ids)))
 
     def drain(self, member: Member) -> bool:
         """Ask a node to finish its tasks and leave. Returns whether it has agreed."""

@@ -99,7 +99,6 @@ def _store_of_nodes(config: Config, own_url: str | None) -> str | None:
     from meshflow.session.connection.connect import open_mesh
     from meshflow.session.connection.mesh import NoMesh
     from meshflow.store.open import is_mongo
-    from meshflow.version import BUILD
 
     with closing(open_mesh(config.settings)) as mesh:
         try:
@@ -116,8 +115,6 @@ def _store_of_nodes(config: Config, own_url: str | None) -> str | None:
             return f"sqlite://{path}"
     if own_url and is_mongo(own_url):
         return own_url
-    if any(member.build < BUILD for member in members):
-        raise CannotKeep("nodes of an older MeshFlow would take the run over; upgrade them")
     return None
 
 

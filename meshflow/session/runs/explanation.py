@@ -415,7 +415,7 @@ def _node(member: Member, status: NodeStatus | None) -> Node:
     )
     if status is None:
         return node
-    owned = dict.fromkeys(status.owned) | {each.run: each for each in status.waits or ()}
+    owned = dict.fromkeys(status.owned) | {each.run: each for each in status.waits}
     if folders := dict(status.folder_waits):
         node = node._replace(folder_waits={name: folders[each] for each, name, _ in status.running if each in folders})
     if status.booked or status.progress:
@@ -423,4 +423,4 @@ def _node(member: Member, status: NodeStatus | None) -> Node:
             lending={(each.run, each.task) for each, _, is_lending in status.booked if is_lending},
             progress={(each.run, each.task): (done, total) for each, done, total in status.progress},
         )
-    return node._replace(is_behind=status.is_behind, owned=owned, reports_waits=status.waits is not None)
+    return node._replace(is_behind=status.is_behind, owned=owned)

@@ -117,7 +117,7 @@ class _Search:
             return BoundFolder(own, self._origin if has_node else seeing[0])
         if found:
             return self._bind_to(self._choose(found), own)
-        is_certain = answers.keys() >= {each.host for each in self._candidates(with_older=True)}
+        is_certain = answers.keys() >= {each.host for each in self._candidates()}
         if own is not None and own.is_local and is_certain and self._has_all_nodes and self._is_declared:
             raise UsageError(
                 f"the folder {self._path} is only on this computer, which has no node to serve it; copy the folder to "
@@ -136,7 +136,7 @@ class _Search:
         if any(map(folder.is_served_by, able)):
             return use.queue
         if not folder.identity.is_local:
-            asked = [*{each.host: each for each in able if not each.is_older}.values()][:_MAX_ASKED]
+            asked = [*{each.host: each for each in able}.values()][:_MAX_ASKED]
             if all(answer.is_same for answer in self._ask(asked, folder.identity).values()):
                 return use.queue
         served = {queue for each in self._nodes if folder.is_served_by(each) and each.slots for queue in each.queues}
@@ -221,9 +221,9 @@ class _Search:
     def _is_here(self, host: str) -> bool:
         return host == socket.gethostname() and not self._mesh._is_over_ssh
 
-    def _candidates(self, *, with_older: bool = False) -> list[Member]:
+    def _candidates(self) -> list[Member]:
         """One node of each host, the most likely hosts first."""
-        nodes = {each.host: each for each in self._nodes if with_older or not each.is_older}.values()
+        nodes = {each.host: each for each in self._nodes}.values()
         first = (self._origin, *self._tied_hosts)
         ordered = sorted(
             nodes, key=lambda each: (each.host != first[0], each.host not in first, each.is_guest, each.host)
@@ -240,7 +240,7 @@ class _Search:
     def _identify_on(self, host: str) -> FolderIdentity | None:
         if self._is_here(host) and (own := self._identify_here()):
             return own
-        nodes = [each for each in self._nodes_on(host) if not each.is_older][:1]
+        nodes = self._nodes_on(host)[:1]
         answer = self._ask(nodes, None, marks=self._may_mark).get(host)
         return answer.own if answer else replace(self._unseen, host=host) if nodes else None
 

@@ -36,7 +36,7 @@ def _ask_members(run: "RunHandle") -> list[str]:
         for answer in answers.values():
             members |= {each.id: each for each in answer.members} if isinstance(answer, NodeStatus) else {}
         living = [each for each in new if members[each.id].status <= Status.SUSPECT]
-        unconfirmed += [each.name for each in living if each.is_older or each.id not in answers]
+        unconfirmed += [each.name for each in living if each.id not in answers]
     return unconfirmed
 
 

@@ -17,7 +17,6 @@ from meshflow.protocol.messages import RunOpen
 from meshflow.protocol.records import Batch, Noted
 from meshflow.protocol.requests import Append, GetBlob, ListRuns, ReadLog
 from meshflow.protocol.structs import replace
-from meshflow.session.connection.mesh import Mesh
 from meshflow.session.connection.offline import OfflineMesh
 from meshflow.views.references import NotFound
 from meshflow.views.run import RunView
@@ -39,16 +38,6 @@ class Delivery(NamedTuple):
     """Why no task may ever get it; empty: a task waits for it, or will."""
 
 
-def check_nodes(mesh: Mesh) -> None:
-    """Raises:
-    UsageError: a node would drop the fields of waits from log entries.
-    """
-    if mesh.has_older_nodes():
-        mesh.nodes()  # The node may have been upgraded since.
-    if older := [each.name for each in mesh.living() if each.is_older and not each.is_keeper]:
-        raise UsageError(f"wait_for and send need nodes newer than version 0.3.0; upgrade {', '.join(older)}")
-
-
 def send_value(run: "RunHandle", name: str, value: object, *, force: bool = False) -> Delivery:
     """See `RunHandle.send`."""
     sent, mesh, view = pack_value(name, value), run.session.mesh, run.view()
@@ -56,7 +45,6 @@ def send_value(run: "RunHandle", name: str, value: object, *, force: bool = Fals
         raise UsageError(f"run {run.id} has ended ({view.state.value}), so it takes no value")
     if run.record.has_parts:
         raise UsageError(f"run {run.id} is a flow of flows; send the value to the run of one flow: meshflow runs")
-    check_nodes(mesh)
     waits = _waits_of(run, view)
     names = sorted({spec.wait_name for spec, _ in waits})
     if name not in names and not force:

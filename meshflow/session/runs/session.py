@@ -200,10 +200,6 @@ class Session:
         now, run = time.time(), new_run_id(random.SystemRandom()) if id is None else named_run_id(id)
         start_at = None if at is None else start_of(at, now, self.config.settings.cli.time_format)
         self.mesh.connect()  # Without a node, nothing was accepted, and the error need not mention the run.
-        if self.mesh.has_older_nodes() and submission.has_waits:
-            from meshflow.session.runs.sending import check_nodes
-
-            check_nodes(self.mesh)
         submission = with_folders(submission, self.mesh)
         part = Part.of(only, until, again)
         part = self._completed_part(submission, part) if part.only else part

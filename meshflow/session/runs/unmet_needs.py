@@ -43,7 +43,7 @@ def reload_limits(mesh: Mesh) -> list[Member]:
     """Let all nodes read the limits of the mesh. Returns the nodes that have not confirmed this."""
     members = mesh.living()
     answers = mesh.ask_each(members, lambda _, number: AskStatus(number, reloads_limits=True))
-    return [member for member in members if member.is_older or member.id not in answers]
+    return [member for member in members if member.id not in answers]
 
 
 def warn_of_unmet_needs(dags: Iterable[DagDefinition], mesh: Mesh) -> None:
