@@ -462,9 +462,9 @@ class Node:
         """Whether an Ask belongs to a client that waits for the answer and can receive an error."""
         return isinstance(self._asks.purpose(token), RelayedRequest | RunAdmission)
 
-    def reported(self, report: Report, now: float, *, is_saved: bool = True) -> None:
+    def reported(self, report: Report, now: float) -> None:
         """Reports about attempts on this node: output, an end, a returned job, or several completed tasks of a pack. A
-        large result may stay here; then it names this node as its holder. `is_saved`: it takes memory here."""
+        large result may stay here; then it names this node as its holder."""
         self._jobs_at = now
         match report:
             case Completed():
@@ -476,7 +476,7 @@ class Node:
                     key = value_key(report.attempt, persist=False)
                     if any(row.holder and row.blob.startswith(key) for row in report.rows):
                         self.inventory.note_created(report.attempt.run, key, now)
-                self._worker.finished(report, now, is_saved=is_saved)
+                self._worker.finished(report, now)
             case Output(attempt=attempt, chunk=chunk):
                 self._worker.output(attempt, chunk)
             case Returned(attempt=attempt, lacks=lacks, started_count=started_count):

@@ -551,19 +551,13 @@ class NodeLoop:
         self._stalls.saving[report.attempt] = value_key(report.attempt, persist=persist)
         self._blobs.save_result(finished.attempt, data, saved, persist=persist, must_store=must_store)
 
-    def passed_on(self, finished: Finished, result: MemoryFile | int) -> None:
-        """An attempt has completed with a large result, for which its chain was given room. A result that was not saved
-        is reported like any other, and counts as lost if its task process dies."""
+    def passed_on(self, finished: Finished, result: MemoryFile) -> None:
+        """An attempt has completed with a large result, for which its chain was given room."""
         key = value_key(finished.attempt, persist=False)
-        if isinstance(result, MemoryFile):
-            self.keep_result(finished.attempt, result)
-        value = Value(b"", key, result if isinstance(result, int) else len(result), self.transport.me)
-        self.node.reported(replace(finished, value=value), self._now(), is_saved=isinstance(result, MemoryFile))
+        self._shelf.put(finished.attempt.run, key, result)
+        value = Value(b"", key, len(result), self.transport.me)
+        self.node.reported(replace(finished, value=value), self._now())
         self._timer.advance(self._now() + _PASSED_S)
-
-    def keep_result(self, attempt: Attempt, result: MemoryFile) -> None:
-        """Put a result that a chain has passed on into the object store."""
-        self._shelf.put(attempt.run, value_key(attempt, persist=False), result)
 
     def terminated(self, finished: Finished) -> None:
         """Another program has ended a task process with SIGTERM. Service managers and batch systems send this signal to

@@ -251,7 +251,7 @@ class ChainJob(GroupJob, kw_only=True):
     expects_large: bool = False
     """Whether its tasks will probably pass on large values. Such a chain may take longer."""
     recomputable: tuple[int, ...] = ()
-    """The tasks whose large results the node need not keep while the next task runs."""
+    """Ignored, because a node keeps every result. Only owners of version 0.4.0 fill it."""
     more_number: int = 0
     """The number of the attempts after the first; 0: that of the first."""
 

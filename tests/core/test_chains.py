@@ -4,14 +4,14 @@ import itertools
 
 import pytest
 
-from meshflow.core.run.chains import ChainLength, followers, recomputable
+from meshflow.core.run.chains import ChainLength, followers
 from meshflow.core.run.dagrun import DagRun
 from meshflow.core.run.packs import expand_packs
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.blob_messages import BlobsDone
 from meshflow.protocol.effects import Emit, Send
 from meshflow.protocol.events import ResultDiscarded
-from meshflow.protocol.jobs import Input, InstanceJob
+from meshflow.protocol.jobs import InstanceJob
 from meshflow.protocol.messages import Cancel, Completed, Returned
 from meshflow.protocol.records import State, Stop, TaskEnded, TaskStarted, Value, ValuesLost
 from tests.core.builders import ANN, BOB, RUN, attempt, dag, ended, finished, member, task
@@ -251,14 +251,6 @@ def test_passed_value_is_deleted_without_waiting_for_the_log_if_its_reader_compl
     driven.hand_out(0)
     effects = driven.report(finished(attempt(0), value=DARK), finished(attempt(1), state))
     assert (Send(ANN, BlobsDone(RUN, ("dark",))) in effects) == (state is State.COMPLETED)
-
-
-def test_result_is_recomputable_only_without_retries_other_readers_and_large_inputs() -> None:
-    run = DagRun(dag("a b c d", "a>b b>c c>d", task("c", retries=1)))
-    assert recomputable(run, range(4), [()] * 4) == (0, 2)
-    assert recomputable(run, range(4), [(), [Input("dark", None, DARK)], (), ()]) == (0,)
-    assert recomputable(two_maps().fold, (4, 6), [()] * 2) == (4,)
-    assert recomputable(two_maps(more_edges="a>c").fold, (4, 6), [()] * 2) == ()
 
 
 @pytest.mark.parametrize(("seconds", "size", "limit"), [(0.05, 0, 0), (0.05, 10**6, 5), (1.0, 10**6, 0)])

@@ -57,8 +57,6 @@ class SupervisorBench:
         self.ends: dict[Attempt, Finished] = {}
         self.files: dict[Attempt, MemoryFile] = {}
         """Large results, which are in `ends`, too."""
-        self.unsaved: dict[Attempt, int] = {}
-        """The sizes of the large results that only the next task of their chain has got."""
         self._numbers = itertools.count(1)
         self._news = asyncio.Event()
 
@@ -104,15 +102,9 @@ class SupervisorBench:
         self.ends[finished.attempt] = finished
         self._news.set()
 
-    def passed_on(self, finished: Finished, result: MemoryFile | int) -> None:
+    def passed_on(self, finished: Finished, result: MemoryFile) -> None:
         """Heard from the executor."""
-        if isinstance(result, int):
-            self.unsaved[finished.attempt] = result
-        self.finished(finished, None if isinstance(result, int) else result)
-
-    def keep_result(self, attempt: Attempt, result: MemoryFile) -> None:
-        """Heard from the executor."""
-        self.files[attempt] = result
+        self.finished(finished, result)
 
     def terminated(self, finished: Finished) -> None:
         """Heard from the executor."""

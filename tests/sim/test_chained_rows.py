@@ -51,7 +51,7 @@ def test_most_rows_are_one_job_and_all_nodes_stay_busy(monkeypatch: pytest.Monke
     assert cluster.run_until_final(60.0)
     assert cluster.record(run).state is State.COMPLETED
     assert cluster.now - began_at < 1.25 * ROWS * 0.03
-    assert sum(len(getattr(job, "recomputable", ())) == 3 for job in jobs) > ROWS / 2
+    assert sum(len(getattr(job, "more_payloads", ())) == 3 for job in jobs) > ROWS / 2
     check_all(cluster)
 
 

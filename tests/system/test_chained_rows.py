@@ -86,10 +86,11 @@ def noisy(frame: Any) -> Any:
     return frame + 1.0 + int.from_bytes(os.urandom(4)) / 2**33
 
 
-def test_debug_and_retry_get_the_same_random_input_again(client: Client, tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_debug_and_retry_get_the_same_random_input_again(client: Client, tmp_path: Path, is_killed: bool) -> None:
     @workflow
     def frames(marker: str) -> Any:
-        return mean.map(noisy.map(load.map(range(ROWS))), marker=marker)
+        return mean.map(noisy.map(load.map(range(ROWS))), marker=marker, is_killed=is_killed)
 
     run = client.submit(frames, {"marker": str(tmp_path / "marker")})
     assert run.wait() is State.FAILED

@@ -9,7 +9,7 @@ from meshflow.core.owner.large_inputs import LargeInputs, inputs_bytes
 from meshflow.core.owner.scheduler import DagScheduler
 from meshflow.core.owner.task_placement import TaskPlacement
 from meshflow.core.run.called_jobs import called_job
-from meshflow.core.run.chains import ChainLength, followers, recomputable
+from meshflow.core.run.chains import ChainLength, followers
 from meshflow.ids import NO_NODE, NodeId
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.dependencies import LAST, PROBE, REMAKE
@@ -127,7 +127,6 @@ class JobFactory:
         more = tuple(candidates[: len(more_inputs)])
         transient = tuple([task for task in (first, *more) if not shapes[task].persist])
         persist = len(transient) <= len(more)
-        may_recompute = self.chain_length.has_many_large
         chain = ChainJob(
             **self._fields(first, inputs, persist=persist),
             initial=initial,
@@ -138,7 +137,6 @@ class JobFactory:
             maps=tuple(map(run.mapped_name, (first, *more))) if run.mapped_name(more[-1]) else (),
             more_inputs=tuple(more_inputs) if any(more_inputs) else (),
             expects_large=self.chain_length.expects_large,
-            recomputable=recomputable(run, (first, *more), (inputs, *more_inputs)) if may_recompute else (),
             more_number=0 if run.attempts[more[0]] == run.attempts[first] else run.attempts[more[0]] + 1,
         )
         blob_bytes = sum({value.blob: value.size_bytes for value in chain.blobs}.values())

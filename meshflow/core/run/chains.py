@@ -11,14 +11,11 @@ Invariants:
    process unchanged. Otherwise, or if a task takes long, the remaining tasks are returned, as if they had never been
    sent.
 3. Until the end of the previous task is known, the task has not started as far as the log is concerned.
-4. The node gets a copy of every result, unless the task is `recomputable`. So a task with `retries` gets the same input
-   in each attempt, whatever it has done to that input.
+4. The node gets a copy of every result before the next task starts. So a completed result survives a crash of its
+   reader, and each attempt gets the same input, whatever an earlier attempt has done to it.
 """
 
-from collections.abc import Sequence
-
 from meshflow.core.run.dagrun import DagRun
-from meshflow.protocol.jobs import Input
 from meshflow.protocol.records import State
 
 _FIRST_LENGTH = 8
@@ -37,9 +34,6 @@ _LARGE_CHAIN_S = 0.25
 _LARGE_WINDOW = 32
 """Large values are expected until this number of tasks in a row have returned small ones."""
 
-_ALWAYS_SAVED_BYTES = 128_000_000
-"""The large results of a run are all saved up to this total. These copies cost little, and most mistakes show early."""
-
 _BYTES_PER_S = 1e9
 """A large result counts as work at this rate, so that a chain makes no more than a node lets it pass on."""
 
@@ -52,16 +46,13 @@ class ChainLength:
     def __init__(self) -> None:
         self.limit = _FIRST_LENGTH
         self.expects_large = False
-        self.has_many_large = False
-        self._small_count, self._large_bytes = _LARGE_WINDOW, 0
+        self._small_count = _LARGE_WINDOW
 
     def note_duration(self, seconds: float, large_bytes: int = 0) -> None:
         """Note the duration of a task, and the size of its result if that stays on its node. The duration may be
         nonsense, because clocks are changed."""
         self._small_count = 0 if large_bytes else self._small_count + 1
         self.expects_large = self._small_count < _LARGE_WINDOW
-        self._large_bytes += large_bytes
-        self.has_many_large = self._large_bytes >= _ALWAYS_SAVED_BYTES
         chain_s = _LARGE_CHAIN_S if self.expects_large else _CHAIN_S
         task_s = max(seconds, large_bytes / _BYTES_PER_S, _SHORTEST_S)
         self.limit = min(2 * self.limit + 1, _MAX_LENGTH, int(chain_s / task_s))
@@ -89,19 +80,6 @@ def followers(run: DagRun, task: int, limit: int, returned_count: int = 0) -> tu
             break
         found.append(child)
         child = run.only_child(child)
-    return tuple(found)
-
-
-def recomputable(run: DagRun, tasks: Sequence[int], inputs: Sequence[Sequence[Input]]) -> tuple[int, ...]:
-    """The tasks of a chain, with these inputs, whose large results can stay in the process. Only the next task reads
-    such a result, and has no retries. If the process dies, only tasks of this chain must run again."""
-    found = []
-    for task, reader, given in zip(tasks, tasks[1:], inputs, strict=False):
-        if any(item.value.holder for item in given):  # It may be deleted before the reader ends.
-            break
-        has_one_reader = run.consumer_count(task) == len({reader, run.mapped_of(reader)})
-        if has_one_reader and not run.tasks.shapes[reader].retries:
-            found.append(task)
     return tuple(found)
 
 

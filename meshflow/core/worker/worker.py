@@ -302,8 +302,8 @@ class Worker:
         if (held := self._held.get(attempt)) is not None:
             self._report(Output(attempt, chunk), held.owner)
 
-    def finished(self, report: Finished, now: float, *, is_saved: bool = True) -> None:
-        """An attempt has ended, so its slot is free. `is_saved` is as in `Node.reported`."""
+    def finished(self, report: Finished, now: float) -> None:
+        """An attempt has ended, so its slot is free."""
         own_s = report.ended_at - report.started_at
         is_short_step = report.files and own_s < min(BRIEF_S, self._stale_s)  # Otherwise jobs would become stale.
         if (held := self._end((report.attempt,), own_s, now, _FILES_SHARE if is_short_step else 1.0)) is None:
@@ -313,7 +313,7 @@ class Worker:
             report = replace(report, state=State.CANCELLED)
         if report.rows is not None and isinstance(held.job, TaskJob) and any(item.count for item in held.job.inputs):
             report = replace(report, follows=True)
-        if report.value.holder and is_saved:
+        if report.value.holder:
             self._pace.note_result_size(report.value.size_bytes)
             self._is_overfull = True
         if report.value.holder and isinstance(held.job, ChainJob):

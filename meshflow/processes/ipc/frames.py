@@ -99,16 +99,6 @@ class TaskEnded(Struct):
     inputs: records.RowInputs | None = None
     continues: bool = False
     """In a chain: whether the process goes on with the next task."""
-    unsaved_bytes: int = 0
-    """The size of a large result that only that next task gets."""
-
-
-class Backup(Struct):
-    """The unsaved result of the previous task of a chain, because task `number` may need its input again."""
-
-    number: int
-    file_bytes: int
-    """As in `TaskEnded`."""
 
 
 class TasksCompleted(Struct):
@@ -160,16 +150,7 @@ class ImportReport(Struct):
 
 
 Frame = (
-    RunTask
-    | Reply
-    | StopRequest
-    | TaskEnded
-    | SignalRequest
-    | StoreCall
-    | TasksCompleted
-    | NotStarted
-    | ImportReport
-    | Backup
+    RunTask | Reply | StopRequest | TaskEnded | SignalRequest | StoreCall | TasksCompleted | NotStarted | ImportReport
 )
 
 _KINDS: tuple[type, ...] = get_args(Frame)

@@ -32,7 +32,6 @@ from meshflow.pickling import manager_proxies, run_data
 from meshflow.pickling.buffers import files
 from meshflow.processes.ipc.frames import (
     READ_BYTES,
-    Backup,
     Frame,
     FrameReader,
     ImportReport,
@@ -178,13 +177,6 @@ class NodeLink:
             self._number = 0
             self._send(ended)
         return ended.continues
-
-    def send_backup(self, number: int, backup: MemoryFile) -> None:
-        """Give the node the input of the running task, which the node has not got from the previous task."""
-        with suppress(OSError):  # Too many descriptors are on their way. The value then counts as lost.
-            packet_queue.send(self._jobs, number, b"", (backup.fileno,))
-            with self._lock:
-                self._send(Backup(number, len(backup)))
 
     def refuse(self, number: int) -> None:
         """Tell the node that this task does not begin."""

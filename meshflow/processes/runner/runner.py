@@ -61,7 +61,7 @@ from meshflow.processes.runner.node_link import NodeLink, TaskClient
 from meshflow.processes.runner.open_files import OpenFiles
 from meshflow.processes.runner.reset import ProcessState
 from meshflow.processes.runner.taint import Taint
-from meshflow.protocol.dependencies import LAST, PROBE, REMAKE, UNBUILT, Kind, decode
+from meshflow.protocol.dependencies import LAST, PROBE, REMAKE, UNBUILT
 from meshflow.protocol.jobs import (
     BatchJob,
     ChainJob,
@@ -104,14 +104,9 @@ _MAX_CHAIN_S = 1.0
 _SMALL_CHAIN_S = 0.04
 """The same after a small result in a chain that expects large ones, because another task may be more urgent."""
 
-_UNSAVED_BYTES_PER_S = 100e6
-"""A result that its chain has made more slowly is always saved, because the copy then hardly matters."""
-
 _FILES_S = 200e-6
 """After a shorter task that has completed, the search for open files would be a notable part of its cost. The next
 longer one finds what it has left."""
-
-_WRITES = (Kind.WROTE, Kind.APPENDED, Kind.SAVED, Kind.SET, Kind.PUSH, Kind.RUN, Kind.UNKNOWN)
 
 _COMPLETED = State.COMPLETED  # Finding a member of an enumeration takes as long as a call.
 
@@ -335,16 +330,13 @@ class TaskRunner:
     def _run_chain(self, first: int, chain: ChainJob, files: _Files, room_bytes: int) -> bool:
         """Run the tasks of a chain. It ends early after a task that has done more than return a value, after a large
         value that the node cannot keep at once, and after `_MAX_CHAIN_S`."""
-        result, last, records, is_last = Value(), first + len(chain.more), list[bytes](), False
+        result = Value()
+        last = first + len(chain.more)
+        is_last = False
         began_at = time.time()  # Unlike other clocks, it also goes on while the host sleeps.
-        backup: MemoryFile | None = None
         for number, name in self._each_task(first, chain):
             job, self._followed_chain = chain.single(number - first, result), first if number < last else 0
             ended, started_at, ended_at, is_last = self._run(job, name, number, files)
-            if backup is not None and not _selects_all(ended):
-                self._link.send_backup(number, backup)
-            backup = None  # The next result can use the same file, which is still in the processor's cache.
-            records.append(ended.dependencies)
             had_large_input, self._passed = result is PASSED, ended.value  # The result may be in the input's memory.
             size_bytes = len(ended.value) if self._originals is None else self._take_originals(self._originals)
             if isinstance(self._passed, bytes):
@@ -362,16 +354,13 @@ class TaskRunner:
                 self._link.complete(plain, started_at, ended_at)
                 continue
 
-            continues, unsaved_bytes = continues and _selects_all(ended), 0
+            continues = continues and _selects_all(ended)
             if isinstance(self._passed, buffers.OutOfBandPickle):
-                is_cheap = job.attempt.task in chain.recomputable and took_s < size_bytes / _UNSAVED_BYTES_PER_S
                 ended = replace(ended, value=_saved(self._passed, is_passed=continues))
                 if not isinstance(ended.value, MemoryFile) or self._cells[HALT] == first:
                     continues = False
-                elif continues and is_cheap and not any(map(_has_written, records)):
-                    backup, unsaved_bytes, ended = ended.value, size_bytes, replace(ended, value=b"")
-            room_bytes -= size_bytes - unsaved_bytes
-            if not self._link.end(*_end_frame(number, ended, started_at, ended_at, is_last, continues, unsaved_bytes)):
+            room_bytes -= size_bytes
+            if not self._link.end(*_end_frame(number, ended, started_at, ended_at, is_last, continues)):
                 break
             self._meter = Meter()
         self._followed_chain, self._passed = 0, b""
@@ -688,11 +677,6 @@ def _saved(result: buffers.OutOfBandPickle, *, is_passed: bool) -> bytes | Memor
     return buffers.to_bytes_or_file([bytes(result.pickled)], result.large, fill)
 
 
-def _has_written(record: bytes) -> bool:
-    """Whether the attempt with this record of dependencies may have changed a file, the document or its run."""
-    return bool(record) and any(each.kind in _WRITES for each in decode(record).dependencies)
-
-
 def _selects_all(ended: AttemptEnd) -> bool:
     """Whether the owner is sure to accept this end, and to start the successors of the task."""
     has_caught_errors = any(note.error for note in ended.outcome.notes)  # The owner may blame the host for them.
@@ -714,7 +698,6 @@ def _end_frame(
     ended_at: float,
     is_last: bool,
     continues: bool = False,
-    unsaved_bytes: int = 0,
 ) -> tuple[TaskEnded, MemoryFile | None]:
     """The report to the node about the end of a task, followed by its value if this is large."""
     value = ended.value
@@ -723,6 +706,4 @@ def _end_frame(
     first = (ended.state, small, ended.limit, outcome, started_at, ended_at, is_last, ended.rows)
     more = (dict(ended.files or {}), ended.usage, ended.dependencies, ended.labels, ended.needs)
     last = (ended.kept, ended.length, ended.error)
-    return TaskEnded(
-        number, *first, 0, *more, *last, ended.links, ended.temporary, ended.inputs, continues, unsaved_bytes
-    ), large
+    return TaskEnded(number, *first, 0, *more, *last, ended.links, ended.temporary, ended.inputs, continues), large

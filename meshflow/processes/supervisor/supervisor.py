@@ -25,7 +25,6 @@ from typing import Protocol
 from meshflow.errors import PeerError, UsageError
 from meshflow.processes.ipc import pack_results
 from meshflow.processes.ipc.frames import (
-    Backup,
     Frame,
     ImportReport,
     NotStarted,
@@ -114,12 +113,9 @@ class SupervisorEvents(Protocol):
         """The attempt has ended. Its rows are inline, whatever their size, or parts of `result` or of its inputs. The
         value of another task is inline, unless it is in `result`. `persist` is that of its job."""
 
-    def passed_on(self, finished: Finished, result: MemoryFile | int) -> None:
+    def passed_on(self, finished: Finished, result: MemoryFile) -> None:
         """An attempt has completed with a large result, with which its chain continues. The end must be reported at
-        once, before the end of the next task. Of a result that was not saved, the node gets only the size."""
-
-    def keep_result(self, attempt: Attempt, result: MemoryFile) -> None:
-        """A result that was not saved may be needed after all, because its reader has not completed."""
+        once, before the end of the next task."""
 
     def terminated(self, finished: Finished) -> None:
         """The attempt has failed, because a program other than the node has ended its process with SIGTERM, or
@@ -514,9 +510,6 @@ class Supervisor:
         match frame:
             case TaskEnded(number=number) if head is not None and number == head.number:
                 self._task_ended(process, head, frame)
-            case Backup(number=number) if head is not None and number == head.number and head.ended_count:
-                if not process.kill_outcome:
-                    self._events.keep_result(head.attempts[head.ended_count - 1], process.large_value(frame))
             case TasksCompleted():
                 self._tasks_completed(process, frame)
             case NotStarted(number=number):
@@ -591,8 +584,8 @@ class Supervisor:
             finished = with_outcome(finished, _with_error_tail(ended.outcome, error_tail))
         if head.original is not None and (ended.state is State.FAILED or head.has_dropped_output):
             self._start_in_environment(head)
-        elif ended.continues and (large is not None or ended.unsaved_bytes > 0):
-            self._events.passed_on(finished, ended.unsaved_bytes if large is None else large)
+        elif ended.continues and large is not None:
+            self._events.passed_on(finished, large)
         else:
             self._events.finished(finished, large, persist=head.job.persists(attempt))
         if is_spent:

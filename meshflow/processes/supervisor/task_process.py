@@ -23,7 +23,6 @@ from meshflow.processes.ipc import pack_results
 from meshflow.processes.ipc.fork_requests import Endpoints
 from meshflow.processes.ipc.frames import (
     READ_BYTES,
-    Backup,
     Frame,
     FrameReader,
     RunTask,
@@ -267,7 +266,7 @@ class TaskProcess:
         if self.assignments:
             self._begin(self.assignments[0])
 
-    def large_value(self, ended: TaskEnded | Backup) -> MemoryFile:
+    def large_value(self, ended: TaskEnded) -> MemoryFile:
         """The large result of a task that has ended. It is in a file that nobody can change any more, in a draft
         for the store, or in one that the process lends, and fills again when no other process has it
         (`pickling/file_pool.py`).

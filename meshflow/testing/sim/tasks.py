@@ -235,14 +235,13 @@ class Tasks:
         return True
 
     def _pass_on(self, chain: _Chain, finished: Finished) -> Value:
-        """Report a large result with which a chain continues. The node keeps it unless it is recomputable."""
-        key, is_saved = value_key(finished.attempt, persist=False), finished.attempt.task not in chain.job.recomputable
+        """Report a large result with which a chain continues."""
+        key = value_key(finished.attempt, persist=False)
         self._world.contents[key] = chain.blobs[key] = finished.value.inline
-        if is_saved:
-            self._shelf.blobs[key] = finished.value.inline
+        self._shelf.blobs[key] = finished.value.inline
         value = Value(b"", key, LARGE_BYTES, self._core.id)
         self._report_ended(chain)
-        self._core.reported(replace(finished, value=value), self._world.clock.now, is_saved=is_saved)
+        self._core.reported(replace(finished, value=value), self._world.clock.now)
         return value
 
     def _fill(self) -> None:

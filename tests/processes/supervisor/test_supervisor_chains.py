@@ -210,44 +210,26 @@ def read(data: Given, *_: Given) -> None:
 
 
 @pytest.mark.usefixtures("with_numpy")
-def test_recomputable_array_is_passed_on_in_place_and_not_to_the_node(single: SupervisorBench) -> None:
-    attempts = start(single, make, change, read, room_bytes=ROOM_BYTES, recomputable=(0, 1))
+def test_array_is_passed_on_in_place_and_the_node_gets_each_state(single: SupervisorBench) -> None:
+    attempts = start(single, make, change, read, room_bytes=ROOM_BYTES)
     found = data_of(single.end(attempts[2]))
     assert (found["array"], len(set(found["addresses"]))) == (2.0, 1)
-    assert (list(single.unsaved), single.files) == (attempts[:2], {})
-    assert all(size > 8 * COUNT for size in single.unsaved.values())
+    assert [load_data(single.files[each])["array"][0] for each in attempts[:2]] == [0.0, 1.0]
 
 
 @pytest.mark.usefixtures("with_numpy")
 @pytest.mark.parametrize("end", [fail, lambda: os._exit(3)], ids=["raises", "dies"])
 def test_node_has_unchanged_input_after_reader_changes_it_and_fails(single: SupervisorBench, end: Given) -> None:
-    attempts = start(single, make, lambda data, *_: (change(data), end()), room_bytes=ROOM_BYTES)
+    """An owner of version 0.4.0 may still call the input recomputable."""
+    attempts = start(single, make, lambda data, *_: (change(data), end()), room_bytes=ROOM_BYTES, recomputable=(0,))
     assert single.end(attempts[1]).state is State.FAILED
     assert load_data(single.files[attempts[0]])["array"][0] == 0.0
 
 
 @pytest.mark.usefixtures("with_numpy")
-def test_node_gets_the_backup_of_an_unsaved_input_when_its_reader_fails(single: SupervisorBench) -> None:
-    tasks = make, change, lambda data, *_: (change(data), fail())
-    attempts = start(single, *tasks, room_bytes=ROOM_BYTES, recomputable=(0, 1))
-    assert single.end(attempts[2]).state is State.FAILED
-    assert load_data(single.files[attempts[1]])["array"][0] == 1.0
-
-
-@pytest.mark.usefixtures("with_numpy")
-def test_result_is_saved_if_recomputing_would_write_a_file_again(single: SupervisorBench, tmp_path: Path) -> None:
-    def write(*_: Given) -> None:
-        (tmp_path / "written").write_text("once")
-
-    attempts = start(single, write, make, read, room_bytes=ROOM_BYTES, recomputable=(0, 1))
-    assert data_of(single.end(attempts[2]))["array"] == 1.0
-    assert (single.unsaved, list(single.files)) == ({}, [attempts[1]])
-
-
-@pytest.mark.usefixtures("with_numpy")
 @pytest.mark.parametrize("options", [{"room_bytes": COUNT}, {"room_bytes": ROOM_BYTES, "persist": True}])
 def test_chain_ends_with_saved_result_if_node_cannot_keep_it_at_once(single: SupervisorBench, options: Given) -> None:
-    attempts = start(single, make, read, recomputable=(0,), **options)
+    attempts = start(single, make, read, **options)
     assert len(data_of(single.end(attempts[0]))["array"]) == COUNT
     assert single.parts == [(attempts[1], 0)]
 
@@ -265,6 +247,6 @@ def test_unpicklable_result_fails_in_a_chain_as_it_does_alone(single: Supervisor
         make(data)
         data["generator"] = (each for each in ())
 
-    first, _ = start(single, unpicklable, read, room_bytes=ROOM_BYTES, recomputable=(0,))
+    first, _ = start(single, unpicklable, read, room_bytes=ROOM_BYTES)
     assert single.end(first).state is State.FAILED
     assert single.end(first).reason == single.run(unpicklable).reason
