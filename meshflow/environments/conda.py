@@ -48,7 +48,9 @@ def solve(
         if os.path.basename(command[0]) == "conda" and re.fullmatch("file:.*/t/?", channel):
             raise RuntimeError(f"conda cannot read a channel named t; rename {local_path(channel)}, or install mamba")
         command.append(f"--channel={channel}")
-    command += ["--override-channels"] * bool(wishes.channels) + wishes.specs + ["pip"] * bool(wishes.requirements)
+    if wishes.has_nodefaults and (wishes.channels or os.path.basename(command[0]) != "conda"):  # conda needs one.
+        command.append("--override-channels")
+    command += wishes.specs + ["pip"] * bool(wishes.requirements)
 
     def addresses(more: list[str]) -> list[str]:
         packages = _packages(installer, [*command, *more], overrides)

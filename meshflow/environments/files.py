@@ -20,6 +20,7 @@ _LOCAL = re.compile(
 )
 _LOGIN = re.compile(r"(?:(?<=http://)|(?<=https://))[^/\s]+(?=@)|(?<=/t/)[\w-]{20,}(?=/)")
 """Or the token of a conda channel."""
+_NO_DEFAULTS = "nodefaults"
 _WITH_VARIABLE = re.compile(r"://[^/\s]*\$\{\w+\}@")
 
 
@@ -34,6 +35,8 @@ class Wishes(Struct):
     """The packages of conda."""
     channels: list[str] = field(default_factory=list)
     variables: dict[str, str] = field(default_factory=dict)
+    has_nodefaults: bool = False
+    """Whether the channels of the user's `.condarc` are ruled out."""
 
 
 def without_login(line: str) -> str:
@@ -70,9 +73,10 @@ def read_conda(path: Path) -> Wishes:
     channels, variables = content.get("channels") or [], content.get("variables") or {}
     if not isinstance(channels, list) or not isinstance(variables, dict):
         raise UsageError("`channels` must be a list, and `variables` a mapping")
-    wishes = Wishes(variables={name: str(value) for name, value in variables.items()})
+    variables = {name: str(value) for name, value in variables.items()}
+    wishes = Wishes(variables=variables, has_nodefaults=_NO_DEFAULTS in channels)
     for channel in map(str, channels):
-        if channel != "nodefaults":
+        if channel != _NO_DEFAULTS:
             wishes.channels.append(address_of(channel, path) if channel.startswith((".", "/", "~")) else channel)
     for each in content["dependencies"]:
         if isinstance(each, str):

@@ -1,8 +1,9 @@
 """Turns what the user has named into an `Environment`, in the process that submits.
 
 The lock file of `FILE` is `FILE.meshflow-lock`. It has the pinned packages for each platform and use, and holds until
-the wishes of the file, its project or its local wheels change. It contains no passwords, and no paths within the file's
-folder. For `uv.lock` and `pylock.toml`, which are locks already, it is kept only in the cache.
+the wishes of the file, its project, its local wheels or the user's conda channels change. It contains no passwords, and
+no paths within the file's folder.
+For `uv.lock` and `pylock.toml`, which are locks already, it is kept only in the cache.
 """
 
 import json
@@ -14,7 +15,8 @@ from functools import cache
 from pathlib import Path
 
 from meshflow.config.texts import read_text
-from meshflow.environments import files, projects
+from meshflow.environments import explicit, files, projects
+from meshflow.environments.channel_settings import ChannelSettings
 from meshflow.environments.lock_entry import Format, LockEntry
 from meshflow.environments.places import (
     PLATFORM,
@@ -74,6 +76,8 @@ def lock(given: "str | os.PathLike[str]", base_folder: str, *, runs_functions: b
     try:
         if (path / "pyproject.toml").is_file() and not is_environment(path):
             path /= "pyproject.toml"
+        if explicit.is_explicit(path):
+            return explicit.environment_of(name, path, runs_functions=runs_functions)
         if (form := _format_of(path)) and not path.is_dir():
             return _lock_file(name, path, form, runs_functions)
         return _lock_folder(name, path, PYTHON if runs_functions else "")
@@ -149,12 +153,17 @@ def _current_entry(path: Path, form: Format, wishes: files.Wishes, python: str, 
         for each in [old] if old else (each for key, each in entries.items() if key.startswith(PLATFORM)):
             new.overrides |= each.overrides
         new.overrides |= {name: value for name, value in os.environ.items() if name.startswith("CONDA_OVERRIDE_")}
-    if (
+    channels = ChannelSettings(path, use, has_nodefaults=wishes.has_nodefaults) if form is Format.CONDA else None
+    if old is not None and channels and channels.have_changed:
+        _note_once(f"{path.name} is solved again, because your conda channels have changed")
+    elif (
         old is not None
         and (old.project, old.overrides) == (new.project, new.overrides)
         and all(projects.dependency_digest(files.local_path(each)) == old.folders[each] for each in old.folders)
         and old.digest == _entry_digest(old, python, wishes)
     ):
+        if channels:
+            channels.record()
         return old
     from meshflow.environments.solver import solve
 
@@ -162,6 +171,8 @@ def _current_entry(path: Path, form: Format, wishes: files.Wishes, python: str, 
     solve(path, form, wishes, project, new, known, runs_functions=runs_functions)
     new.digest = _entry_digest(new, python, wishes)
     _write(places, entries | {use: new}, folder)
+    if channels:
+        channels.record()
     return new
 
 

@@ -2,6 +2,7 @@
 
 import os
 import shutil
+import subprocess
 import sys
 import tarfile
 from pathlib import Path
@@ -81,3 +82,64 @@ def test_the_pip_section_is_built_in_the_activated_environment(project, root):
         "channels: [./channel]\ndependencies: [pip: [./binding-1.tar.gz]]\nvariables: {GAIN: 2}"
     )
     assert "__version__" in built_text(project, root, "lib/*/site-packages/binding.py")
+
+
+def configure_channel(channel):
+    with (Path.home() / ".condarc").open("r+") as file:
+        others = file.readlines()[1:]
+        file.seek(0)
+        file.writelines([f"channels: [{channel.as_uri()}]\n", *others])
+        file.truncate()
+
+
+@pytest.mark.parametrize(
+    ("channels", "source", "expected"),
+    [
+        ("[{tools}]", "file", "user"),
+        ("[{tools}]", "variable", "user"),
+        ("[{tools}, {own}]", "file", "own"),
+        ("[{tools}, nodefaults]", "file", None),
+        ("[{tools}, nodefaults]", "variable", None),
+    ],
+)
+def test_channels_of_user_count_as_in_micromamba(project, root, tmp_path, monkeypatch, channels, source, expected):
+    conda_package(tmp_path / "tools", "tool", "1.0", {"bin/tool": ""}, ["base"])
+    for name in ("user", "own"):
+        conda_package(tmp_path / name, "base", "1.0", {"bin/base": name})
+    if source == "file":
+        configure_channel(tmp_path / "user")
+    else:
+        monkeypatch.setenv("CONDA_CHANNELS", (tmp_path / "user").as_uri())
+    channels = channels.format(tools=(tmp_path / "tools").as_uri(), own=(tmp_path / "own").as_uri())
+    (project / "e.yml").write_text(f"channels: {channels}\ndependencies: [tool]\n")
+    plain = subprocess.run(["micromamba", "create", "-qy", "-p", tmp_path / "plain", "-f", project / "e.yml"])
+    if expected is None:
+        assert plain.returncode
+        with pytest.raises(UsageError, match="base|Could not solve"):
+            built_text(project, root)
+    else:
+        assert built_text(project, root, "bin/base") == (tmp_path / "plain/bin/base").read_text() == expected
+
+
+def test_lock_follows_own_channels_but_holds_for_colleague(project, root, tmp_path, monkeypatch):
+    (project / "e.yml").write_text("dependencies: [tool]\n")
+    for name in ("first", "second"):
+        conda_package(tmp_path / name, "tool", "1.0", {"bin/tool": name})
+        configure_channel(tmp_path / name)
+        assert built_text(project, root) == name
+    conda_package(tmp_path / "second", "tool", "2.0", {"bin/tool": "newer"})
+    assert built_text(project, root) == "second"
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "colleague"))
+    configure_channel(tmp_path / "first")
+    assert built_text(project, root) == "second"
+
+
+def test_explicit_export_is_installed_as_listed(project, root, tmp_path):
+    for content in ("first", "rebuilt"):
+        conda_package(tmp_path / "channel", "tool", "1.0", {"bin/tool": content}, ["not-listed"])
+        (package,) = tmp_path.glob("channel/noarch/tool-*")
+        (project / "e.txt").write_text(f"# platform: linux-64\n@EXPLICIT\n{package.as_uri()}\n")
+        built = make(lock(project / "e.txt", "", runs_functions=False), root)
+        assert Path(built.prefix, "bin/tool").read_text() == content
+    with pytest.raises(UsageError, match="it has no Python, but functions need"):
+        lock(project / "e.txt", "", runs_functions=True)
