@@ -15,6 +15,7 @@ from typing import Any
 
 from meshflow.config.parameter_files import CommandArguments, read_files
 from meshflow.config.spelling import FileValue, unspelled
+from meshflow.models.mapping_keys import KeyIndex
 from meshflow.models.nested_arguments import ChangedDefault, ConvertedValue, flattened, named_parts
 from meshflow.packing.submission import Submission
 from meshflow.protocol.graph import ArgumentSource, Submitted
@@ -94,21 +95,21 @@ class RetryArguments:
 
     def _edited(self) -> set[str]:
         """The names of the arguments of which a file has changed a value. Adds a note for each changed file."""
-        edited, later = set[str](), set[_Keys]()
+        edited, later = set[str](), set[str]()
         for source, content in reversed(self.layers):
             before = dict(source.digests)
             now = before if content is None else dict(_digests(content, self._known))
             labels = []
             for keys in before | now:
                 if before.get(keys) != now.get(keys):
-                    is_overridden = any(keys[: end + 1] in later for end in range(len(keys)))
+                    is_overridden = any(".".join(keys[: end + 1]) in later for end in range(len(keys)))
                     labels.append(".".join(keys) + " (but it is overridden)" * is_overridden)
                     if not is_overridden:
                         edited.add(keys[0])
             if labels:
                 more = ", ..." * (len(labels) > _MAX_LISTED)
                 self.notes.append(f"{source.path} has changed: {', '.join(labels[:_MAX_LISTED])}{more}.")
-            later.update(keys for keys, digest in now.items() if digest != _EMPTY_SECTION)
+            later.update(".".join(keys) for keys, digest in now.items() if digest != _EMPTY_SECTION)
         return edited
 
     def _rebuild(self, names: Collection[str]) -> dict[str, FileValue]:
@@ -127,17 +128,8 @@ class RetryArguments:
     def _recorded_part(self, source: ArgumentSource, names: Collection[str]) -> FileValue:
         """The values that the old run has at the keys of a source."""
         digests = {keys: digest for keys, digest in source.digests if keys[0] in names and digest != _EMPTY_SECTION}
-        sections = {keys[:end]: digest for keys, digest in digests.items() for end in range(len(keys))}
-
-        def select(value: Any, keys: _Keys) -> FileValue:
-            if keys in digests or (parts := named_parts(value)) is None:
-                return _file_value(value)
-            inner = {key: (*keys, _key_text(key)) for key in parts}
-            found = {key: select(parts[key], at) for key, at in inner.items() if at in digests or at in sections}
-            return FileValue(found, _OLD_RUN) if sections.get(keys) else ChangedDefault(found, _OLD_RUN)
-
         used = {keys[0] for keys in digests}
-        return select({name: self._recorded(name) for name in self._known if name in used}, ())
+        return _selected({name: self._recorded(name) for name in self._known if name in used}, digests)
 
     def _located(self, value: FileValue, folder: str) -> FileValue:
         """The value of a file that was named in `folder`."""
@@ -149,6 +141,22 @@ class RetryArguments:
         elif isinstance(content, list):
             content = [self._located(each, folder) for each in content]
         return FileValue(content, value.place, folder)
+
+
+def _selected(value: Any, digests: Mapping[_Keys, str]) -> FileValue:
+    """The parts of a recorded value at these keys. Typed values have no digests."""
+    parts = named_parts(value)
+    if () in digests or parts is None:
+        return _file_value(value)
+    index = KeyIndex(parts, is_recorded=True)
+    inner: dict[Any, dict[_Keys, str]] = {}
+    for keys, digest in digests.items():
+        path = keys[:1] if digest else keys  # Only typed names are split at their dots.
+        if found := index.split(path):
+            key, rest = found
+            inner.setdefault(key, {})[rest + keys[len(path) :]] = digest
+    content = {key: _selected(parts[key], inner[key]) for key in parts if key in inner}
+    return FileValue(content, _OLD_RUN) if any(digests.values()) else ChangedDefault(content, _OLD_RUN)
 
 
 def _is_section(value: object) -> bool:
@@ -178,9 +186,9 @@ def _merged(earlier: FileValue | None, later: FileValue) -> FileValue:
         return later
     if isinstance(earlier, ConvertedValue):
         parts = {key: _file_value(each) for key, each in parts.items()}
-    keys = {_key_text(key): key for key in parts}
+    index = KeyIndex(parts)
     for key, value in later.content.items():
-        own = keys.get(_key_text(key), key)
+        (own,) = [key] if key in parts else index.find(_key_text(key)) or [key]
         parts[own] = _merged(parts.get(own), value)
     place = earlier.place if later.place == _OLD_RUN else later.place
     return ChangedDefault(parts, place) if isinstance(earlier, ChangedDefault) else FileValue(parts, place)
@@ -201,12 +209,13 @@ def _digests(arguments: Mapping[str, Any], known: Collection[str]) -> Iterator[t
             yield (owner, *name[len(owner) :].split(".")[1:]), ""
 
 
-def _file_digests(keys: _Keys, value: FileValue) -> Iterator[tuple[_Keys, str]]:
+def _file_digests(keys: _Keys, value: FileValue, unquoted: str = "") -> Iterator[tuple[_Keys, str]]:
+    """`unquoted` has those of the keys that are no texts."""
     if not isinstance(value.content, dict):
         text = ascii(unspelled(value.spelled(), pick=lambda each: (str(each),)))  # `1` differs from `"1"`.
-        yield keys, hashlib.blake2b(text.encode(), digest_size=8).hexdigest()
+        yield keys, hashlib.blake2b((unquoted + text).encode(), digest_size=8).hexdigest()
     elif not value.content:
         yield keys, _EMPTY_SECTION
     else:
         for key, each in value.content.items():
-            yield from _file_digests((*keys, str(key)), each)
+            yield from _file_digests((*keys, str(key)), each, unquoted if type(key) is str else f"{unquoted}{key}:")

@@ -181,7 +181,7 @@ def load_yaml(text: str, form: Form = "values", on_parsed: Callable[[Any], None]
             return None
         on_parsed(root)
         check_size(root, MAX_DATA_VALUES if is_data else MAX_VALUES)
-        check_duplicate_keys(root)
+        check_duplicate_keys(root, by_spelling=form == "spelled")
         if "\\ud" in text.lower():
             _join_surrogates(root)
         return _construct(loader, root)
@@ -254,8 +254,8 @@ def normalize_spaces(text: str) -> str:
     return _NO_BREAK_SPACES.sub(lambda found: found[0].replace("\xa0", " "), text)
 
 
-def check_duplicate_keys(root: Any) -> None:
-    """Search for duplicate keys in a tree of YAML nodes.
+def check_duplicate_keys(root: Any, *, by_spelling: bool = False) -> None:
+    """Search for duplicate keys in a tree of YAML nodes. `by_spelling`: `0.5` and `"0.5"` would be one key.
 
     Raises:
         DoubledKey: there is a duplicate key; the message names its lines.
@@ -274,7 +274,8 @@ def check_duplicate_keys(root: Any) -> None:
             left += item
             key = item[0]
             if isinstance(key.value, str) and key.value != "<<":
-                first = keys.setdefault((key.tag, key.value), key)
+                tag = _TEXT if by_spelling and key.tag != _INT else key.tag
+                first = keys.setdefault((tag, key.value), key)
                 if first is not key:
                     line, first_line = key.start_mark.line + 1, first.start_mark.line + 1
                     raise DuplicateKey(f"line {line}: {key.value!r} was set on line {first_line} already")

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from meshflow.config.document import BadDocument, parse_yaml
-from meshflow.config.spelling import FileValue, Spelled
+from meshflow.config.spelling import FileValue, Spelled, SpelledNumber
 from meshflow.config.texts import read_text
 
 _MISTAKES = {
@@ -54,7 +54,7 @@ def read_files(files: Iterable[tuple[str, str | PathLike[str]]]) -> dict[str, An
             content = _parse(read_text(path), path.suffix.lower(), place)
             if content == {}:
                 _log.warning("%s is empty, and sets no parameter", place)
-            _merge(arguments, _sections({name: content} if name else content, place))
+            merge_sections(arguments, _sections({name: content} if name else content, place))
         except OSError as problem:
             raise BadDocument(f"{place} with parameters cannot be read: {problem.strerror}") from None
         except RecursionError:
@@ -70,7 +70,7 @@ class CommandArguments(dict[str, Any]):
         """The parameter, the absolute path and the content of each file. The path of a stream is empty."""
         self.typed = typed
         for _, _, content in self.files:
-            _merge(self, deepcopy(content) if len(self.files) > 1 else content)
+            merge_sections(self, deepcopy(content) if len(self.files) > 1 else content)
         self.update(typed)
 
 
@@ -113,7 +113,7 @@ _PARSERS: dict[str, Callable[[str], Any]] = {".json": _parse_json, ".toml": _par
 
 
 def _spelled_float(text: str) -> Spelled:
-    return Spelled(text, float(text))
+    return SpelledNumber(text, float(text))
 
 
 def _without_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
@@ -137,17 +137,17 @@ def _sections(content: object, place: str) -> dict[str, FileValue]:
         node = FileValue.of(value, place)
         for part in reversed(inner):
             node = FileValue({part: node}, place)
-        if _merge(sections, {first: node}):
+        if merge_sections(sections, {first: node}):
             raise BadDocument(f"{place}: {key!r} sets a value that is set already")
     return sections
 
 
-def _merge(target: dict[Any, FileValue], later: dict[Any, FileValue]) -> bool:
+def merge_sections(target: dict[Any, FileValue], later: dict[Any, FileValue]) -> bool:
     """Merge mappings key by key, and replace all other values. Returns whether a value was replaced."""
     has_replaced = False
     for key, node in later.items():
         if key in target and isinstance(target[key].content, dict) and isinstance(node.content, dict):
-            has_replaced |= _merge(target[key].content, node.content)
+            has_replaced |= merge_sections(target[key].content, node.content)
         else:
             has_replaced |= key in target
             target[key] = node

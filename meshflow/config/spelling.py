@@ -21,6 +21,15 @@ class Spelled(str):
     def __reduce__(self) -> tuple[type, tuple[str, Any]]:
         return Spelled, (str(self), self.value)
 
+    def __deepcopy__(self, memo: object) -> Self:
+        return self
+
+
+class SpelledNumber(Spelled):
+    """A number of JSON or TOML. Texts have quotes there, so `12e3` is never a name."""
+
+    __slots__ = ()
+
 
 class FileValue:
     """A value in a file with parameters. `content` is a scalar, or a list or dictionary of further `FileValue`.

@@ -105,6 +105,12 @@ def to_builtins(value: object) -> object:
     return list(found) if isinstance(found, tuple) else found
 
 
+def have_same_content(first: object, second: object) -> bool:
+    """Compares two results of `convert_to`, which may contain arrays, NaN, and objects without `__eq__`."""
+    one, other = msgspec.to_builtins([first, second], builtin_types=(bytes, date, datetime), enc_hook=_encode_custom)
+    return bool(one == other or repr(one) == repr(other))
+
+
 def _encode_custom(value: Any) -> object:
     if hasattr(value, "tolist"):  # As numbers and arrays of numpy have.
         return value.tolist()

@@ -8,9 +8,9 @@ Invariants:
 """
 
 import logging
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Hashable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from copy import copy
+from copy import copy, deepcopy
 from difflib import get_close_matches
 from inspect import isabstract
 from os import PathLike
@@ -19,10 +19,12 @@ from types import NoneType, UnionType
 from typing import Any, NamedTuple, Union, get_args, get_origin
 
 from meshflow.config.document import BadDocument, parse_yaml
-from meshflow.config.spelling import FileValue, Spelled, unspelled
+from meshflow.config.parameter_files import merge_sections
+from meshflow.config.spelling import FileValue, Spelled, SpelledNumber, unspelled
 from meshflow.errors import WorkflowArgumentError
 from meshflow.labels import without_secrets
 from meshflow.models import conversion
+from meshflow.models.mapping_keys import KeyIndex, parse_key
 from meshflow.models.parameters import DocumentValue, JsonText, Option, Parameters, suggestion, type_of_default
 
 _Overrides = dict[tuple[str, ...], Any]
@@ -171,7 +173,9 @@ def _build_union(source: Any, overrides: _Overrides, kind: Any, default: Any, pl
 
 
 def _build_list(source: FileValue, kind: Any, place: _Place) -> Any:
-    container = conversion.COLLECTIONS.get(get_origin(kind) or kind)
+    container = (
+        list if kind is Any and not place.keeps_spelling else conversion.COLLECTIONS.get(get_origin(kind) or kind)
+    )
     if container is None:
         return _convert(source, kind, place)
     with _reporting(source, place):
@@ -187,42 +191,73 @@ def _build_mapping(
 ) -> Any:
     key_kind, value_kind = (*get_args(kind), Any, Any)[:2]
     defaults = default if isinstance(default, Mapping) else {}
-    if isinstance(source, ChangedDefault):
-        content = {**{key: ConvertedValue(each, "") for key, each in defaults.items()}, **content}
-    keys, changes = {str(key): key for key in (*defaults, *content)}, {}
-    for name, inner in _by_first_key(overrides).items():
-        if keys and name not in keys:
-            raise _unknown_key(None, name, keys, place)
-        changes[keys.get(name, name)] = inner
-    if isinstance(source, FileValue):
-        _warn_of_similar_keys(content, defaults, place)
     result = copy(source) if isinstance(source, dict) else {}
     with _reporting(source, place):
+        if isinstance(source, FileValue):
+            content = _with_converted_keys(content, key_kind, content if place.keeps_spelling else defaults)
+            if isinstance(source, ChangedDefault):
+                content = {key: ConvertedValue(each, "") for key, each in defaults.items()} | content
+            _warn_of_similar_keys(content, defaults, place)
+        changes = _by_mapping_key(overrides, KeyIndex((*defaults, *content)), key_kind, place)
         for key in {**content, **changes}:
-            is_converted = key in content and not isinstance(source, FileValue)
-            own_key = key if is_converted else _mapping_key(key, key_kind)
             part = content.get(key, defaults.get(key))
-            result[own_key] = _build(part, changes.get(key, {}), value_kind, defaults.get(key), place.child(key))
+            result[key] = _build(part, changes.get(key, {}), value_kind, defaults.get(key), place.child(key))
         container = get_origin(kind) or kind
         return result if kind is Any or isabstract(container) or isinstance(result, container) else container(result)
 
 
+def _with_converted_keys(content: Mapping[Any, FileValue], kind: Any, known: Collection[Any]) -> dict[Any, FileValue]:
+    """A section of a file. A key such as `no` stays a text if this text is among the `known` keys of the default."""
+    result: dict[Any, FileValue] = {}
+    for written, node in content.items():
+        key = _mapping_key(str(written) if isinstance(written, Spelled) and written in known else written, kind)
+        if key not in result:
+            result[key] = node
+        elif result[key].place == node.place:
+            raise _error(node, f"the key {written} means {key!r}, which is set already; a text needs quotes")
+        else:  # Two files spell the key differently.
+            result[key] = deepcopy(result[key])
+            merge_sections(result, {key: node})
+    return result
+
+
 def _mapping_key(key: Any, kind: Any) -> Any:
-    """Without a type, keys such as `no` and `1.10` are names."""
-    if type(key) is kind:
-        return key
-    return unspelled(key, pick=str) if kind is Any else conversion.convert_to(str(key), kind)
+    kind = conversion.unwrap_type(kind)
+    value = _untyped(key)
+    if kind in (Any, object, Hashable) or type(value) is kind:
+        return value
+    if get_origin(kind) in (Union, UnionType) and type(value) in get_args(kind):
+        return value
+    return conversion.convert_to(str(key), kind)
+
+
+def _by_mapping_key(overrides: _Overrides, keys: KeyIndex, kind: Any, place: _Place) -> dict[Any, _Overrides]:
+    """Only an empty dictionary takes new keys."""
+    groups: dict[Any, _Overrides] = {}
+    for path, value in overrides.items():
+        if found := keys.split(path):
+            key, inner = found
+        elif keys.by_text:
+            raise _unknown_key(None, path[0], keys.by_text, place)
+        else:
+            is_decimal = kind is not int and isinstance(unspelled(parse_key(".".join(path[:2]))), float)
+            length = 2 if is_decimal else 1
+            key = _mapping_key(parse_key(".".join(path[:length])), kind)
+            inner = path[length:]
+        groups.setdefault(key, {})[inner] = value
+    return groups
 
 
 def _warn_of_similar_keys(content: Mapping[Any, FileValue], defaults: Mapping[Any, Any], place: _Place) -> None:
     """A dictionary takes any key, so a key that resembles an omitted key of the default is only suspect."""
-    new = {str(key): node for key, node in content.items() if key not in defaults}
-    for omitted in (str(key) for key in defaults if key not in content):
-        for key in get_close_matches(omitted, new, 1, 0.8):
-            _log.warning(
-                "%s: the default of %r has no key %r; did you mean %r?", new[key].place, place.key, key, omitted
-            )
-            return
+    new = {str(key): key for key in content if key not in defaults}
+    for omitted in (key for key in defaults if key not in content):
+        for text in get_close_matches(str(omitted), new, 1, 0.8):
+            key = new[text]
+            if isinstance(key, str) or isinstance(omitted, str):  # Similar numbers and dates are no typing errors.
+                message = "%s: the default of %r has no key %r; did you mean %r?"
+                _log.warning(message, content[key].place, place.key, key, omitted)
+                return
 
 
 def _build_record(source: Any, content: Any, overrides: _Overrides, kind: Any, default: Any, place: _Place) -> Any:
@@ -305,8 +340,21 @@ def _plain(source: Any) -> Any:
     if not isinstance(source, FileValue):
         return source
     if isinstance(source.content, dict):
-        return {_mapping_key(key, Any): _plain(each) for key, each in source.content.items()}
-    return [*map(_plain, source.content)] if isinstance(source.content, list) else conversion.untyped(source.content)
+        return {_untyped(key): _plain(each) for key, each in source.content.items()}
+    if isinstance(source.content, list):
+        return [*map(_plain, source.content)]
+    return _untyped(source.content) if source.place else conversion.untyped(source.content)
+
+
+def _untyped(scalar: Any) -> Any:
+    """What a key or value of a file means without a type."""
+    return unspelled(scalar, pick=lambda one: str(one) if _is_sample_name(one) else one.value)
+
+
+def _is_sample_name(scalar: Spelled) -> bool:
+    """YAML 1.1 reads `12e3` as a text, and YAML 1.2 as a number."""
+    is_float_of_yaml = isinstance(scalar.value, float) and not isinstance(scalar, SpelledNumber)
+    return is_float_of_yaml and isinstance(conversion.untyped(scalar), str)
 
 
 def _is_null(source: Any) -> bool:

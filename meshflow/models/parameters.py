@@ -171,9 +171,15 @@ class Option:
             return value.value
         if not isinstance(value, str):
             return converted if _is_lossless(converted) else _PickledValue(converted)
-        from meshflow.models.conversion import to_builtins
+        from meshflow.models.conversion import have_same_content, to_builtins
 
-        return to_builtins(converted)
+        try:
+            plain = to_builtins(converted)
+        except TypeError:  # A key such as None has no text form.
+            return _PickledValue(converted)
+        # Keys and dates have become texts, which only an annotation converts back for a retry.
+        is_changed = isinstance(plain, list | dict) and not have_same_content(self.convert(plain), converted)
+        return _PickledValue(converted) if is_changed else plain
 
     def is_redacted_default(self, given: object) -> bool:
         """Whether this is the default as lists and forms show it, with `***` for its secrets.

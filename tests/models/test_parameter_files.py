@@ -1,18 +1,26 @@
 """Arguments from files, and overrides of nested values."""
 
+import json
+import pickle
+import random
+import tomllib
 from dataclasses import dataclass, field
 from datetime import date
 from pathlib import Path
 from typing import Any, TypedDict
 
 import pytest
+import yaml
 
 from meshflow import read_params
+from meshflow.client.argument_sources import RetryArguments, _digests, layers_of
+from meshflow.config.parameter_files import CommandArguments
 from meshflow.errors import UsageError, WorkflowArgumentError
 from meshflow.flowserv.parameters import read_parameters
 from meshflow.models.parameters import Option, Parameters
 from meshflow.models.workflow import resolve_arguments
 from meshflow.packing.relative_paths import rebase_for_retry
+from meshflow.protocol.graph import Submitted
 
 
 @dataclass
@@ -67,7 +75,9 @@ def test_formats_give_same_value_and_readable_record(name: str, text: str, encod
     [
         (list[str], "[no, 010, 1e-3, 1.10, 2026-03-01, 7]", ["no", "010", "1e-3", "1.10", "2026-03-01", "7"]),
         (Any, "[no, 010, 1e-3, 12:30, 2026-03-01, ~]", [False, "010", 0.001, "12:30", date(2026, 3, 1), None]),
-        (dict, "{no: 1, 2: 3}", {"no": 1, 2: 3}),
+        (dict[str, int], "{no: 1, 2: 3, 1.1: 4, 1.10: 5}", {"no": 1, "2": 3, "1.1": 4, "1.10": 5}),
+        (dict[float, int], "{0.50: 1, 2: 3, .inf: 4}", {0.5: 1, 2.0: 3, float("inf"): 4}),
+        (dict[int | None, int], "{~: 1, 0x10: 2}", {None: 1, 16: 2}),
         (int | None, "", None),
         (tuple[Path, float], "[raw, .inf]", (Path("raw"), float("inf"))),
     ],
@@ -173,3 +183,73 @@ def test_text_of_yaml_file_is_an_argument() -> None:
     assert value_of(one(Binning), {"b": "# Bins\nsize: 4\nversion: 1.10"}) == Binning(4, "1.10")
     assert value_of(one(dict), {"b": "a:\n  b: 1"}) == {"a": {"b": 1}}
     assert value_of(one(list[str]), {"b": "- no\n- a,b"}) == ["no", "a,b"]
+
+
+SCALARS = ("0.50", "7", "-2.5", "1.5e+3", "1_000", ".inf", "no", "true", "~", "2026-03-01", "a", "'2.5'", "12e3")
+SCALARS += ("2026-03-01T10:00:00.000001+02:00",)
+
+
+def random_mapping(rng: random.Random, depth: int = 2) -> str:
+    def value() -> str:
+        inner = random_mapping(rng, depth - 1) if depth and rng.random() < 0.4 else rng.choice(SCALARS)
+        return rng.choice([inner, f"[{inner}]"])
+
+    return "{" + ", ".join(f"{key}: {value()}" for key in rng.sample(SCALARS, rng.randint(1, 3))) + "}"
+
+
+def recorded(parameters: Parameters, given: dict[str, Any]) -> dict[str, Any]:
+    return pickle.loads(pickle.dumps(parameters.document(resolve_arguments(parameters, given))))
+
+
+@pytest.mark.parametrize("kind", [dict, dict[Any, Any] | None])
+def test_file_and_command_line_and_their_retries_agree_with_pyyaml(kind: Any) -> None:
+    parameters = one(kind)
+    for seed in range(40):
+        text = random_mapping(random.Random(seed))
+        for given in (saved(f"b: {text}"), {"b": text}):
+            assert repr(value_of(parameters, given)) == repr(yaml.safe_load(text))
+            assert repr(value_of(parameters, recorded(parameters, given))) == repr(yaml.safe_load(text))
+
+
+@pytest.mark.parametrize(
+    ("name", "parse", "text"),
+    [
+        ("p.json", json.loads, '{"b": {"0.5": [12e3, 1.10, -0.0, NaN, "1"], "true": null, "1": {"null": 10E2}}}'),
+        ("p.toml", tomllib.loads, '[b]\n"0.5" = [12e3, 0x1F, 1_0.5, inf]\n1.5 = 2026-03-01\ntrue = 10:00:00'),
+        ("p.yaml", yaml.safe_load, "b: {0x1F: [0xFF, 0b11], 1: !!set {0.5}, '1': !!binary YQ==, <<: {2.5: x}}"),
+    ],
+)
+def test_file_means_what_its_parser_reads(name: str, parse: Any, text: str) -> None:
+    assert repr(value_of(one(Any), saved(text, name))) == repr(parse(text)["b"])
+
+
+@pytest.mark.parametrize("text", ["{1.1: a, 1.10: b}", "{0.5: a, '0.5': b}", "[{on: a, yes: b}]"])
+def test_keys_that_would_lose_a_value_are_refused(text: str) -> None:
+    with pytest.raises((WorkflowArgumentError, UsageError), match=r"p\.yaml.*already"):
+        value_of(one(Any), saved(f"b: {text}"))
+
+
+def test_overrides_and_later_files_find_keys_in_any_spelling() -> None:
+    saved("b: {0.5: {x: 1, y: 1}, 0: 1, yes: 1, a.csv: 1}")
+    saved("b: {0.50: {x: 2}}", "q.yaml")
+    given = read_params("p.yaml", "q.yaml") | {"b.0.5.y": "3", "b.true": "4", "b.a.csv": "5"}
+    assert value_of(one(dict), given) == {0.5: {"x": 2, "y": 3}, 0: 1, True: 4, "a.csv": 5}
+    assert value_of(one(dict, {}), {"b.0.5": "1", "b.2": "3"}) == {0.5: 1, 2: 3}
+    assert value_of(one(dict, {"no": 1, 0.5: "a"}), saved("b: {no: 2, 0.5: 1.10}")) == {"no": 2, 0.5: "1.10"}
+
+
+@pytest.mark.parametrize(
+    ("kind", "edited", "expected"),
+    [
+        (dict, "{0.50: 1, 2.5: 3}", {0.5: 9, 2.5: 3}),
+        (dict[float, int], "{0.50: 1, 2.5: 3}", {0.5: 9, 2.5: 3}),
+        (dict, "{0.50: 1, '2.5': 2}", {0.5: 9, "2.5": 2}),
+    ],
+)
+def test_retry_reads_edited_table_and_keeps_override(kind: Any, edited: str, expected: Any) -> None:
+    saved("b: {0.50: 1, 2.5: 2}")
+    given = CommandArguments([("", "p.yaml")], {"b.0.50": "9"})
+    sources = [source._replace(digests=tuple(_digests(content, ["b"]))) for source, content in layers_of(given)]
+    saved(f"b: {edited}")
+    retry = RetryArguments(Submitted("", given=("b",)), sources, recorded(one(kind), given).get, {})
+    assert value_of(one(kind), retry.given) == expected
