@@ -24,7 +24,7 @@ find_python = for each in $(or $(PYTHON),python3.14 python3.13 python3.12 python
 	done
 
 .DEFAULT_GOAL := help
-.PHONY: help setup run lint check unit test durations quick extras libraries system sim chaos bench figures docs build clean
+.PHONY: help setup run lint check unit test long coverage durations quick extras libraries system sim chaos bench figures docs build clean
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z]+:.*## / { printf "  make %-10s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -52,11 +52,24 @@ unit: $(VENV)/.test ## Run the tests that need no mesh, server or long simulatio
 
 # Most slow tests are left to CI, which asks for the stress tests too.
 SHORT := $(if $(MESHFLOW_STRESS)$(MESHFLOW_LONG),,--short)
+# The number of a share of the long tests, which then runs too.
+LONG_SHARE ?=
 
 test: lint ## Run the checks, the quick tests, and each main feature end to end; the summary says what skipped tests need
 	@$(BIN)/mypy --no-error-summary & types=$$!; \
-	$(PYTEST) $(PARALLEL) $(SHORT); status=$$?; \
+	$(PYTEST) $(PARALLEL) $(SHORT) $(addprefix --long-share=,$(LONG_SHARE)); status=$$?; \
 	wait $$types || { echo "mypy has failed; to see why: make check"; exit 1; }; \
+	exit $$status
+
+long: $(VENV)/.test ## Run only one share of the long tests: that of this commit, or LONG_SHARE=7
+	@MESHFLOW_STRESS=1 $(PYTEST) $(PARALLEL) -m long --long-share=$(or $(LONG_SHARE),$$($(BIN)/python -m tests.long_shares))
+
+# Measuring slows all processes down, which may fail a test. The report is written anyway.
+coverage: $(VENV)/.test ## Measure the branch coverage of `make test`, or of TESTS=tests/core, in build/coverage
+	@rm -rf build/coverage
+	@$(BIN)/coverage run -m pytest --quiet $(PARALLEL) $(SHORT) --ignore tests/costs $(TESTS); status=$$?; \
+	$(BIN)/coverage combine --quiet && $(BIN)/coverage html --quiet || exit; \
+	echo "$$($(BIN)/coverage report --format=total) % of lines and branches; open build/coverage/html/index.html"; \
 	exit $$status
 
 durations: extras ## Run all tests of CI, and record the slow ones in tests/durations.txt

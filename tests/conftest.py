@@ -18,6 +18,7 @@ from meshflow.sources.snapshot_builder import take_snapshot
 from meshflow.sources.source_files import imports_of
 from tests.durations import DurationsPlugin
 from tests.forking.plugin import ForkingPlugin
+from tests.long_shares import SHARE_COUNT, LongSharesPlugin
 from tests.patience import HANG_S, IS_LONG
 from tests.skips import REMEDIES, SkipsPlugin
 
@@ -94,6 +95,15 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         choices=list(REMEDIES),
         help="fail tests that skip for lack of it",
     )
+    parser.addoption(
+        "--long-share",
+        action="append",
+        default=[],
+        type=int,
+        choices=range(SHARE_COUNT),
+        metavar="NUMBER",
+        help=f"also run this share of the long tests, from 0 to {SHARE_COUNT - 1}",
+    )
     parser.addoption("--short", action="store_true", help="leave out slow tests, except those of main features")
     parser.addoption("--record-durations", action="store_true", help="rewrite tests/durations.txt")
 
@@ -103,6 +113,7 @@ def pytest_configure(config: pytest.Config) -> None:
     if config.option.timeout is None and not IS_LONG:
         config.option.timeout = HANG_S
     config.pluginmanager.register(SkipsPlugin(frozenset(config.getoption("--require"))))
+    config.pluginmanager.register(LongSharesPlugin(tuple(config.getoption("--long-share"))))
     config.pluginmanager.register(ForkingPlugin())
     config.pluginmanager.register(DurationsPlugin(config))
 

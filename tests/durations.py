@@ -16,6 +16,9 @@ MAIN_FEATURES = Path(__file__).with_name("main_features.txt")
 SLOW_COUNT = 1200
 """So many tests count as slow. A limit in seconds would depend on the machine that has recorded them."""
 
+_LONG_S = 60.0
+"""Long tests are not recorded. This guess makes their files start early."""
+
 
 def read_durations() -> dict[str, float]:
     """The seconds of each slow test, by its id."""
@@ -50,7 +53,8 @@ class DurationsPlugin:
             items[:] = [item for item in items if item.nodeid not in left_out]
         by_file: Counter[Path] = Counter()
         for item in items:
-            by_file[item.path] += durations.get(item.nodeid, 0.0)
+            is_long = item.get_closest_marker("long") and not item.get_closest_marker("skip")
+            by_file[item.path] += durations.get(item.nodeid, _LONG_S if is_long else 0.0)
         items.sort(key=lambda item: (-by_file[item.path], item.path))
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 import pytest
 
 from meshflow.testing.lab.hosts import unavailable_reason
-from tests.patience import IS_LONG, IS_STRESS
+from tests.patience import IS_STRESS
 
 REMEDIES = {
     "MESHFLOW_LONG": "MESHFLOW_LONG=1 make test",
@@ -82,11 +82,21 @@ def need_lab() -> None:
 
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason=needs("root"))
 
-LONG = pytest.mark.skipif(not IS_LONG, reason=needs("MESHFLOW_LONG"))
-"""Marks further seeds, larger sizes, and tests that take minutes."""
+LONG = pytest.mark.long
+"""Marks further seeds, larger sizes, and tests that take minutes. CI runs a share of them (`long_shares.py`)."""
 
 STRESS = pytest.mark.skipif(not IS_STRESS, reason=needs("MESHFLOW_STRESS"))
 """Marks tests that put a whole mesh under faults or load for many seconds. CI runs them."""
+
+
+def seed_cases(usual_count: int, long_count: int) -> list[object]:
+    """The seeds below `long_count` as parameters. All but the first `usual_count` are long tests."""
+    return [pytest.param(seed, marks=() if seed < usual_count else LONG) for seed in range(long_count)]
+
+
+def size_cases(usual: object, *long: object) -> list[object]:
+    """The usual size of a test as a parameter, and the sizes of its long variants."""
+    return [pytest.param(usual, id=pytest.HIDDEN_PARAM), *(pytest.param(size, id="long", marks=LONG) for size in long)]
 
 
 def missing_thing(reason: str) -> str | None:

@@ -22,8 +22,7 @@ import pytest
 import meshflow
 from meshflow.client.client import Client
 from meshflow.pickling import pickler
-from tests.patience import IS_LONG
-from tests.skips import needs
+from tests.skips import LONG, needs
 from tests.system.real_mesh import local_mesh
 
 pytestmark = pytest.mark.system
@@ -82,22 +81,19 @@ DO_NOT_APPLY = {
 }
 """`{mixin of CPython: {test: why it cannot apply}}`."""
 
-SECONDS = needs("MESHFLOW_LONG", "it waits for seconds")
-
-if not IS_LONG:
-    DO_NOT_APPLY["ProcessPoolExecutorTest"]["test_map_timeout"] = SECONDS
-    DO_NOT_APPLY["WaitTests"] = dict.fromkeys(
-        (
-            "test_20369",
-            "test_first_completed_some_already_completed",
-            "test_first_exception",
-            "test_first_exception_one_already_failed",
-            "test_first_exception_some_already_complete",
-            "test_timeout",
-        ),
-        SECONDS,
-    )
-    DO_NOT_APPLY["AsCompletedTests"] = dict.fromkeys(("test_duplicate_futures", "test_zero_timeout"), SECONDS)
+WAIT_FOR_SECONDS = {
+    "ProcessPoolExecutorTest": ("test_map_timeout",),
+    "WaitTests": (
+        "test_20369",
+        "test_first_completed_some_already_completed",
+        "test_first_exception",
+        "test_first_exception_one_already_failed",
+        "test_first_exception_some_already_complete",
+        "test_timeout",
+    ),
+    "AsCompletedTests": ("test_duplicate_futures", "test_zero_timeout"),
+}
+"""`{mixin of CPython: its long tests}`."""
 
 MIXINS = (
     "ProcessPoolExecutorTest",
@@ -174,8 +170,10 @@ def make_tests() -> Iterator[tuple[str, type]]:
     for mixin in MIXINS:
         reasons = DO_NOT_APPLY.get(mixin, {}).items()
         skipped = {test: unittest.skip(reason)(nothing) for test, reason in reasons if hasattr(names[mixin], test)}
+        waiting = [test for test in WAIT_FOR_SECONDS.get(mixin, ()) if hasattr(names[mixin], test)]
+        long = {test: LONG(getattr(names[mixin], test)) for test in waiting}
         bases = (names[mixin], OurMixin, names["ExecutorMixin"], names["BaseTestCase"])
-        yield f"Test{mixin}", type(f"Test{mixin}", bases, {**skipped, "__module__": __name__})
+        yield f"Test{mixin}", type(f"Test{mixin}", bases, {**long, **skipped, "__module__": __name__})
 
 
 globals().update(make_tests())

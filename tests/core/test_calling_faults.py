@@ -1,7 +1,5 @@
 """Calls on a mesh where messages are lost, doubled and late, nodes die, join and drain, and calls are cancelled."""
 
-import os
-
 import pytest
 
 from meshflow.core.caller.call_batches import Function
@@ -9,10 +7,11 @@ from meshflow.core.worker.callers import SILENT_S
 from meshflow.ids import NodeId, calls_of
 from tests.core.calling_actors import Client
 from tests.core.calling_world import DEADLY, World
+from tests.skips import LONG
 
 pytestmark = pytest.mark.slow
 
-SEEDS = range(300 if os.environ.get("MESHFLOW_LONG") else 3)
+SEEDS = range(3)
 SHORT, OTHER, URGENT = Function("1", "short"), Function("2", "other"), Function("3", "urgent", priority=1)
 TIMED = Function("4", "timed", timeout_s=10.0)
 ONCE = Function("5", "once", at_most_once=True)
@@ -231,3 +230,13 @@ def test_two_clients_share_a_node_fairly(monkeypatch: pytest.MonkeyPatch) -> Non
         world.run(0.15)
         first, second = (len(client.results) for client in clients)
         assert abs(first - second) < 20, (first, second)
+
+
+@LONG
+@pytest.mark.parametrize("seed", range(len(SEEDS), 300))
+def test_further_seeds(seed: int) -> None:
+    for near in LOCAL.values():
+        for loss in (0.0, 0.03):
+            test_every_call_ends_once_with_its_own_result_under_random_faults(seed, loss, near)
+        for has_goodbye in (True, False):
+            test_nodes_forget_a_client_that_is_gone_and_end_its_calls(seed, has_goodbye, near)

@@ -1,7 +1,6 @@
 """Whatever members, clients and strangers send, in whatever order: nothing raises, and what the node answers can
 travel. Each time other examples are drawn; with `MESHFLOW_LONG=1` there are ten times as many."""
 
-import os
 import types
 import typing
 from dataclasses import is_dataclass
@@ -24,8 +23,9 @@ from meshflow.protocol.requests import Pickled
 from tests.core.builders import ANN, BOB, ME, RUN, WF, attempt, dag, finished, member, task
 from tests.core.noding import Noding
 from tests.core.owning import Blueprints
+from tests.skips import size_cases
 
-OFTEN = 10 if os.environ.get("MESHFLOW_LONG") else 1
+FACTORS = size_cases(1, 10)
 STRANGER = NodeId("stranger")
 NODES = st.sampled_from([ANN, BOB, ME, STRANGER])
 RUNS = st.sampled_from([WF, RUN, RunId(""), RunId("/"), RunId("other"), RunId("other/d:1"), RunId(f"{WF}/d:2")])
@@ -147,24 +147,30 @@ def live_on(noding: Noding, sender: NodeId, message: Message, now: float) -> Non
         assert can_travel(noding.do(noding.node.flush(now)))
 
 
-@settings(max_examples=30 * OFTEN, suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large])
-@given(STEPS)
-def test_random_message_sequences_do_not_raise(steps: list[tuple[NodeId, Message, float]]) -> None:
-    noding = busy_node()
-    now = 0.1
-    for sender, message, pause_s in steps:
-        now += pause_s
-        live_on(noding, sender, message, now)
-    noding.do(noding.node.flush(now + 100.0))
-    assert noding.node.status.member.id == ME
+@pytest.mark.slow
+@pytest.mark.parametrize("factor", FACTORS)
+def test_random_message_sequences_do_not_raise(factor: int) -> None:
+    @settings(max_examples=30 * factor, suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large])
+    @given(STEPS)
+    def run(steps: list[tuple[NodeId, Message, float]]) -> None:
+        noding = busy_node()
+        now = 0.1
+        for sender, message, pause_s in steps:
+            now += pause_s
+            live_on(noding, sender, message, now)
+        noding.do(noding.node.flush(now + 100.0))
+        assert noding.node.status.member.id == ME
+
+    run()
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "kind", [Signal, Reports, Holding, Work, Owned, SignalAnswer, StoreAsk], ids=lambda kind: kind.__name__
 )
-def test_random_sequences_of_critical_messages_do_not_raise(kind: type) -> None:
-    @settings(max_examples=20 * OFTEN, suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large])
+@pytest.mark.parametrize("factor", FACTORS)
+def test_random_sequences_of_critical_messages_do_not_raise(kind: type, factor: int) -> None:
+    @settings(max_examples=20 * factor, suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large])
     @given(st.lists(MESSAGES[kind], min_size=1, max_size=8))
     def run(messages: list[Message]) -> None:
         noding = busy_node()
@@ -175,10 +181,15 @@ def test_random_sequences_of_critical_messages_do_not_raise(kind: type) -> None:
     run()
 
 
-@settings(max_examples=6 * OFTEN, suppress_health_check=[HealthCheck.too_slow])
-@given(st.data())
-def test_no_message_type_from_member_or_non_member_raises(data: st.DataObject) -> None:
-    noding = busy_node()
-    for kind, strategy in MESSAGES.items():
-        for sender in (ANN, STRANGER):
-            live_on(noding, sender, data.draw(strategy, label=kind.__name__), 0.2)
+@pytest.mark.slow
+@pytest.mark.parametrize("factor", FACTORS)
+def test_no_message_type_from_member_or_non_member_raises(factor: int) -> None:
+    @settings(max_examples=6 * factor, suppress_health_check=[HealthCheck.too_slow])
+    @given(st.data())
+    def run(data: st.DataObject) -> None:
+        noding = busy_node()
+        for kind, strategy in MESSAGES.items():
+            for sender in (ANN, STRANGER):
+                live_on(noding, sender, data.draw(strategy, label=kind.__name__), 0.2)
+
+    run()

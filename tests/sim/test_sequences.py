@@ -35,7 +35,13 @@ def test_a_healed_link_works_in_time_only_because_stalled_connections_are_replac
     assert not fail_relay("freeze", 10.0, stall_s=math.inf)
 
 
-@pytest.mark.parametrize("seeds", [(20, 52, 64, 93, 96, 107, 117, 587), pytest.param(range(200), marks=LONG)])
+@pytest.mark.parametrize(
+    "seeds",
+    [
+        (20, 52, 64, 93, 96, 107, 117, 587),
+        *(pytest.param(range(first, first + 20), marks=LONG) for first in range(0, 200, 20)),
+    ],
+)
 def test_random_sequences(seeds):
     for seed in seeds:
         play(Scenario(seed, trouble=SEQUENCE))

@@ -99,7 +99,9 @@ def test_few_large_values_are_held_per_slot_even_after_short_tasks(dag: DagDefin
     assert 0 < most <= 12
 
 
-@pytest.mark.parametrize("seeds", [range(3), pytest.param(range(3, 300), marks=LONG)])
+@pytest.mark.parametrize(
+    "seeds", [range(3), *(pytest.param(range(first, first + 9), marks=LONG) for first in range(3, 300, 9))]
+)
 def test_invariants_hold_for_maps_of_maps_and_their_retries(seeds: range) -> None:
     for seed in seeds:
         play(Scenario(seed, trouble=("usual", "rough", "none")[seed % 3], retry=True, streams=True))

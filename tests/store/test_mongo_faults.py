@@ -6,7 +6,6 @@ fault that lasts for one write is healed by it, and one that lasts for two is se
 with `MESHFLOW_LONG=1` every one has.
 """
 
-import os
 from collections.abc import Sequence
 from typing import Literal
 
@@ -46,10 +45,10 @@ from meshflow.protocol.requests import (
 from meshflow.store import mongo_requests
 from meshflow.store.mongo import MongoStore
 from meshflow.store.rules import LARGE_BYTES
+from tests.skips import size_cases
 from tests.store.contract_base import DAG, OTHER, RUN, create, end, record, sweep
 from tests.store.mongod_standin import MongodStandIn
 
-STRIDE = 1 if os.environ.get("MESHFLOW_LONG") else 5
 LARGE = Pickled(b"x" * (LARGE_BYTES + 1))
 HUGE = b"x" * 2000
 NODE = NodeId("aa" * 8)
@@ -147,8 +146,9 @@ def leftovers(mongod: MongodStandIn, database: str) -> dict[str, int]:
 
 @pytest.mark.parametrize("fault", ["reply lost", "request lost"])
 @pytest.mark.parametrize("name", WRITES)
+@pytest.mark.parametrize("stride", size_cases(5, 1))
 def test_a_write_that_fails_at_any_point_can_be_sent_again(
-    mongod: MongodStandIn, mongo_url: str, name: str, fault: Literal["reply lost", "request lost"]
+    stride: int, mongod: MongodStandIn, mongo_url: str, name: str, fault: Literal["reply lost", "request lost"]
 ) -> None:
     store = MongoStore(f"{mongo_url}-undisturbed")
     store.perform(BEFORE)
@@ -157,7 +157,7 @@ def test_a_write_that_fails_at_any_point_can_be_sent_again(
     store.close()
 
     failed_count = 0
-    for skip in range(0, 100, STRIDE):
+    for skip in range(0, 100, stride):
         database = f"{mongo_url.rpartition('/')[2]}-{skip}"
         store = MongoStore(mongo_url, database=database)
         store.perform(BEFORE)
@@ -176,7 +176,7 @@ def test_a_write_that_fails_at_any_point_can_be_sent_again(
         assert not any(leftovers(mongod, database).values())
         if not was_reached:
             break
-    assert failed_count >= skip // STRIDE > 0
+    assert failed_count >= skip // stride > 0
 
 
 @pytest.mark.parametrize("name", [name for name in WRITES if "remove" not in name and name != "put blobs"])

@@ -8,7 +8,6 @@ Whatever n is, the run ends as it does without trouble, and nothing is doubled.
 `MESHFLOW_LONG=1` plays every n on the slower stores too.
 """
 
-import os
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -59,8 +58,8 @@ from meshflow.store.sqlite import SqliteStore
 from meshflow.testing.sim.checks import check_all, check_quiet
 from meshflow.testing.sim.cluster import Cluster
 from meshflow.testing.sim.programs import Program, define, workflow
+from tests.skips import size_cases
 
-IS_LONG = os.environ.get("MESHFLOW_LONG") == "1"
 LOST_IN_A_ROW = 2
 
 
@@ -233,13 +232,13 @@ def test_any_lost_reply_leaves_outcome_unchanged_with_memory_store() -> None:
     assert_same_whatever_is_lost(MemoryStore, 1)
 
 
-def test_any_lost_reply_leaves_outcome_unchanged_with_sqlite(tmp_path: Path) -> None:
+@pytest.mark.parametrize("stride", size_cases(10, 1))
+def test_any_lost_reply_leaves_outcome_unchanged_with_sqlite(stride: int, tmp_path: Path) -> None:
     numbers = count()
-    assert_same_whatever_is_lost(lambda: SqliteStore(tmp_path / f"{next(numbers)}.sqlite"), 1 if IS_LONG else 10)
+    assert_same_whatever_is_lost(lambda: SqliteStore(tmp_path / f"{next(numbers)}.sqlite"), stride)
 
 
-def test_any_lost_reply_leaves_outcome_unchanged_with_mongodb(mongo_url: str) -> None:
+@pytest.mark.parametrize("stride", size_cases(10, 1))
+def test_any_lost_reply_leaves_outcome_unchanged_with_mongodb(stride: int, mongo_url: str) -> None:
     numbers, name = count(), mongo_url.rpartition("/")[2]
-    assert_same_whatever_is_lost(
-        lambda: MongoStore(mongo_url, database=f"{name}-{next(numbers)}"), 1 if IS_LONG else 10
-    )
+    assert_same_whatever_is_lost(lambda: MongoStore(mongo_url, database=f"{name}-{next(numbers)}"), stride)

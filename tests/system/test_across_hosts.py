@@ -12,8 +12,7 @@ from pathlib import Path
 import pytest
 
 from meshflow.testing.lab.nodes import LabMesh, running_mesh
-from tests.patience import IS_LONG
-from tests.skips import STRESS, need_lab, needs_library
+from tests.skips import LONG, STRESS, need_lab, needs_library
 
 for _library in ("netCDF4", "pandas", "pyarrow", "sklearn", "xarray", "zarr"):
     if find_spec(_library) is None:
@@ -34,7 +33,11 @@ def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LabMesh]:
 
 @pytest.mark.parametrize(
     ("kind", "seed"),
-    [(kind, seed) for kind, count in SEED_COUNTS.items() for seed in range(count * (10 if IS_LONG else 1))],
+    [
+        pytest.param(kind, seed, marks=() if seed < count else LONG)
+        for kind, count in SEED_COUNTS.items()
+        for seed in range(count * 10)
+    ],
 )
 def test_the_mesh_computes_what_plain_python_computes(mesh: LabMesh, kind: str, seed: int) -> None:
     host = mesh.lab.hosts["program"]

@@ -13,7 +13,8 @@ from typing import NamedTuple
 import pytest
 
 from meshflow.protocol.records import State
-from tests.patience import IS_LONG, IS_STRESS
+from tests.patience import IS_STRESS
+from tests.skips import seed_cases
 from tests.system.real_mesh import RealMesh, finish, running
 
 pytestmark = pytest.mark.system
@@ -271,7 +272,7 @@ def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealMesh]:
         yield mesh
 
 
-SEEDS = range(100 if IS_LONG else 4 if IS_STRESS else 1)
+SEEDS = seed_cases(4 if IS_STRESS else 1, 100)
 SIZE = -(-len(WAYS) // 4)
 
 

@@ -2,26 +2,28 @@
 
 import pytest
 
-from tests.patience import IS_LONG, promised
+from tests.patience import promised
 from tests.siege import Siege, besiege, descriptor_count, run_one, start_pair
-from tests.skips import STRESS
+from tests.skips import STRESS, size_cases
 from tests.system.conftest import MakeMesh
 from tests.system.real_mesh import eventually
 
 pytestmark = [pytest.mark.system, pytest.mark.unforked]
 
-SECONDS = 180.0 if IS_LONG else 3.0
 COUNT = 300
 MEMORY_MB = 200.0
 """More than strangers of this siege send in the time that each is given."""
 
 
 @pytest.mark.parametrize("at_large_results", [False, True], ids=["messages", "large results"])
+@pytest.mark.parametrize("seconds", size_cases(3.0, 180.0))
 @STRESS
-def test_mesh_keeps_working_under_unauthenticated_connection_flood(make_mesh: MakeMesh, at_large_results: bool) -> None:
+def test_mesh_keeps_working_under_unauthenticated_connection_flood(
+    make_mesh: MakeMesh, at_large_results: bool, seconds: float
+) -> None:
     mesh = make_mesh()
     start_pair(mesh)
-    outcome = besiege(mesh, SECONDS, COUNT, at_large_results=at_large_results)
+    outcome = besiege(mesh, seconds, COUNT, at_large_results=at_large_results)
     assert outcome.connected > COUNT
     assert sorted(outcome.siege_s)[len(outcome.siege_s) // 2] < outcome.peace_s + promised(1.0), outcome
     before, most, after = outcome.descriptors

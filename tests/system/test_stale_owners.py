@@ -19,15 +19,13 @@ from meshflow.protocol.requests import ReadLog
 from meshflow.session.runs.handle import RunHandle
 from meshflow.store.sqlite import SqliteStore
 from meshflow.testing.lab.hosts import Host
-from tests.patience import IS_LONG
-from tests.skips import STRESS
+from tests.skips import STRESS, size_cases
 from tests.system.conftest import MakeMesh
 from tests.system.network import ADDRESSES
 from tests.system.real_mesh import DEFAULT_QUEUES, RealMesh, events, eventually, finish
 
 pytestmark = pytest.mark.system
 
-TIMES = 200 if IS_LONG else 2
 
 BUSY = """
 import os, time
@@ -135,7 +133,8 @@ def test_owners_on_both_sides_of_partition_are_fenced(hosts: list[Host], make_me
 
 
 @STRESS
-def test_results_of_attempts_suspended_past_takeover_are_not_recorded(mesh: RealMesh) -> None:
+@pytest.mark.parametrize("times", size_cases(2, *[5] * 40))
+def test_results_of_attempts_suspended_past_takeover_are_not_recorded(mesh: RealMesh, times: int) -> None:
     """A worker and its task are stopped until others have run the task again; then it goes on and ends, too."""
     mesh.expect_silence()
     for name in ("driver", "other"):
@@ -144,11 +143,11 @@ def test_results_of_attempts_suspended_past_takeover_are_not_recorded(mesh: Real
         mesh.start(name, ("task",), 1)
     mesh.await_ready()
     path = mesh.write("stopped.py", STOPPED)
-    for number in range(TIMES):
+    for number in range(times):
         mesh.await_nodes(4)
         began_at = time.monotonic()
         stop_and_continue(mesh, path, f"m{number}")
-        print(f"{number + 1} of {TIMES}: one recorded result, after {time.monotonic() - began_at:.1f} s", flush=True)
+        print(f"{number + 1} of {times}: one recorded result, after {time.monotonic() - began_at:.1f} s", flush=True)
 
 
 def stop_and_continue(mesh: RealMesh, path: Path, mark: str) -> None:

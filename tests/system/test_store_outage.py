@@ -13,6 +13,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
+from typing import NamedTuple
 
 import pytest
 
@@ -22,13 +23,23 @@ from meshflow.protocol.records import Batch, State, TaskEnded
 from meshflow.protocol.requests import ReadLog
 from meshflow.session.runs.handle import RunHandle
 from tests.patience import IS_LONG, PATIENCE_S
+from tests.skips import LONG, size_cases
 from tests.system.real_mesh import PACKAGE, RealMesh, eventually, finish
 
-pytestmark = pytest.mark.system
 
-AWAY_S = 60.0 if IS_LONG else 2.0
-BEFORE_S, AFTER_S = (3.0, 10.0) if IS_LONG else (0.2, 0.3)
-"""Seconds of load before and after."""
+class Phases(NamedTuple):
+    """How long the load lasts before, during and after the outage."""
+
+    before_s: float
+    away_s: float
+    after_s: float
+
+
+BRIEF = Phases(0.2, 2.0, 0.3)
+MINUTE = Phases(3.0, 60.0, 10.0)
+
+pytestmark = [pytest.mark.system, pytest.mark.parametrize("phases", size_cases(BRIEF, MINUTE))]
+
 SLOTS, TASK_S = 4, 0.04
 BACK_AT_RATE_S = 5.0
 """What is promised; measured only if `MESHFLOW_LONG=1` says that there is a quiet machine for it. In virtual time,
@@ -47,7 +58,10 @@ def work(data, store, signal, context):
 d = Dag("load")
 d.define({{PythonTask(name=f"t{{number}}", callback=work): None for number in range(COUNT)}})
 """
-COUNT = round(SLOTS / TASK_S * (BEFORE_S + AWAY_S + AFTER_S))
+
+
+def task_count(phases: Phases) -> int:
+    return round(SLOTS / TASK_S * sum(phases))
 
 
 @contextmanager
@@ -79,18 +93,18 @@ def start_workers(mesh: RealMesh, *more: str) -> None:
     mesh.await_ready("driver", "worker")
 
 
-@pytest.mark.parametrize("away", [locked, gone] if IS_LONG else [locked])
+@pytest.mark.parametrize("away", [locked, pytest.param(gone, marks=LONG)])
 def test_embedded_store_outage_loses_nothing(
-    mesh: RealMesh, away: Callable[[RealMesh], AbstractContextManager[None]]
+    mesh: RealMesh, phases: Phases, away: Callable[[RealMesh], AbstractContextManager[None]]
 ) -> None:
     start_workers(mesh)
     mesh.await_nodes(2)
-    with loaded(mesh) as run, away(mesh):
-        time.sleep(AWAY_S)
-    assert_nothing_lost(mesh, run)
+    with loaded(mesh, phases) as run, away(mesh):
+        time.sleep(phases.away_s)
+    assert_nothing_lost(mesh, run, task_count(phases))
 
 
-def test_suspended_store_node_loses_nothing(mesh: RealMesh) -> None:
+def test_suspended_store_node_loses_nothing(mesh: RealMesh, phases: Phases) -> None:
     """The others have none of their own, and reach it through the mesh."""
     mesh.expect_silence()
     mesh.start("holder", ("nothing",), 1)
@@ -98,11 +112,11 @@ def test_suspended_store_node_loses_nothing(mesh: RealMesh) -> None:
     (holder,) = mesh.await_nodes(1)
     start_workers(mesh, "--join", holder.member.address)
     mesh.await_nodes(3)
-    with loaded(mesh) as run:
+    with loaded(mesh, phases) as run:
         mesh.signal("holder", signal.SIGSTOP)
-        time.sleep(AWAY_S)
+        time.sleep(phases.away_s)
         mesh.signal("holder", signal.SIGCONT)
-    assert_nothing_lost(mesh, run)
+    assert_nothing_lost(mesh, run, task_count(phases))
 
 
 MONGOD = """
@@ -116,7 +130,7 @@ signal.pause()
 """
 
 
-def test_mongodb_outage_loses_nothing(mesh: RealMesh) -> None:
+def test_mongodb_outage_loses_nothing(mesh: RealMesh, phases: Phases) -> None:
     """The process of the server is stopped: it takes connections, and says nothing."""
     command = [sys.executable, "-c", MONGOD]
     with subprocess.Popen(command, cwd=PACKAGE, stdout=subprocess.PIPE, text=True) as server:
@@ -124,11 +138,11 @@ def test_mongodb_outage_loses_nothing(mesh: RealMesh) -> None:
         mesh.environment["MESHFLOW_STORE__URL"] = f"mongodb://{server.stdout.readline().strip()}/lab"
         start_workers(mesh)
         mesh.await_nodes(2)
-        with loaded(mesh) as run:
+        with loaded(mesh, phases) as run:
             server.send_signal(signal.SIGSTOP)
-            time.sleep(AWAY_S)
+            time.sleep(phases.away_s)
             server.send_signal(signal.SIGCONT)
-        assert_nothing_lost(mesh, run)
+        assert_nothing_lost(mesh, run, task_count(phases))
         server.kill()
 
 
@@ -136,21 +150,21 @@ def test_mongodb_outage_loses_nothing(mesh: RealMesh) -> None:
 
 
 @contextmanager
-def loaded(mesh: RealMesh) -> Iterator[RunHandle]:
+def loaded(mesh: RealMesh, phases: Phases) -> Iterator[RunHandle]:
     """The body is run in the middle of a run of many short tasks; then the rates before and after are compared."""
-    run = mesh.submit(mesh.write("load.py", LOADED.replace("COUNT", str(COUNT))), keep_data=True)
+    run = mesh.submit(mesh.write("load.py", LOADED.replace("COUNT", str(task_count(phases)))), keep_data=True)
     eventually(lambda: executions(mesh), "tasks run")
-    time.sleep(BEFORE_S)
+    time.sleep(phases.before_s)
     away_at = time.time()
     yield run
     back_at = time.time()
     assert finish(run) is State.COMPLETED, run.reason
-    if not IS_LONG:
+    if not IS_LONG or phases is BRIEF:
         return
     ended_at = sorted(end.ended_at or 0.0 for end in recorded(mesh, run))
-    before = rate(ended_at, away_at - BEFORE_S * 0.8, away_at)
+    before = rate(ended_at, away_at - phases.before_s * 0.8, away_at)
     # What was done meanwhile is done: only then may there be less than seconds of work left.
-    is_over = ended_at[-1] < back_at + AFTER_S / 2
+    is_over = ended_at[-1] < back_at + phases.after_s / 2
     windows = [back_at + step / 4 for step in range(round(4 * BACK_AT_RATE_S) - 4)]
     after = max(rate(ended_at, start, start + 1.0) for start in windows)
     print(f"away for {back_at - away_at:.1f} s: {before:.0f} tasks/s before, {after:.0f} after, over early: {is_over}")
@@ -181,8 +195,8 @@ def recorded(mesh: RealMesh, run: RunHandle) -> list[TaskEnded]:
     return [entry for entry in entries if isinstance(entry, TaskEnded) and not entry.retry]
 
 
-def assert_nothing_lost(mesh: RealMesh, run: RunHandle) -> None:
+def assert_nothing_lost(mesh: RealMesh, run: RunHandle, count: int) -> None:
     """Every task has one recorded end, and was run once: no node had died."""
-    names = [f"t{number}" for number in range(COUNT)]
-    assert Counter(end.task for end in recorded(mesh, run)) == dict.fromkeys(range(COUNT), 1)
+    names = [f"t{number}" for number in range(count)]
+    assert Counter(end.task for end in recorded(mesh, run)) == dict.fromkeys(range(count), 1)
     assert sorted(executions(mesh)) == sorted(names)

@@ -1,6 +1,5 @@
 """Tasks that call tasks give the results of plain Python, whichever nodes die."""
 
-import os
 import random
 from collections import Counter
 from types import SimpleNamespace
@@ -8,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from meshflow.protocol.records import State
+from tests.skips import LONG
 from tests.system.real_mesh import eventually, finish, running
 
 pytestmark = pytest.mark.system
@@ -130,7 +130,7 @@ def plainly(source):
     return names["top"]().result(), counts.total()
 
 
-@pytest.mark.parametrize("first_seed", range(0, 1000 if os.environ.get("MESHFLOW_LONG") else 100, 100))
+@pytest.mark.parametrize("first_seed", [0, *(pytest.param(first, marks=LONG) for first in range(100, 1000, 100))])
 def test_generated_programs_give_the_results_of_plain_python(tmp_path, first_seed):
     sources = [each for each in map(program, range(first_seed, first_seed + 100)) if 40 < plainly(each)[1] < 150][:6]
     script = "from meshflow import task, wait, workflow\n{}\n@workflow\ndef main():\n return top()\n"

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from meshflow.protocol.records import State
-from tests.patience import IS_LONG, PATIENCE_S
-from tests.skips import STRESS
+from tests.patience import PATIENCE_S
+from tests.skips import STRESS, size_cases
 from tests.system.real_mesh import RealMesh, eventually
 
 pytestmark = pytest.mark.system
@@ -48,8 +48,9 @@ def scans_of(mesh: RealMesh) -> list[int]:
 
 
 @STRESS
-def test_each_file_gets_one_run_despite_kills_a_full_stop_and_gc(mesh: RealMesh, raw: Path) -> None:
-    count, rng = 1000 if IS_LONG else 8, random.Random(1)
+@pytest.mark.parametrize("count", size_cases(8, 1000))
+def test_each_file_gets_one_run_despite_kills_a_full_stop_and_gc(mesh: RealMesh, raw: Path, count: int) -> None:
+    rng = random.Random(1)
     (raw / "scan 5000.txt").write_text("before the watch")
     for name in "ab":
         mesh.start(name)
@@ -58,7 +59,7 @@ def test_each_file_gets_one_run_despite_kills_a_full_stop_and_gc(mesh: RealMesh,
     added = mesh.cli("schedule", "watch", f"{raw}/scan $scan.txt", str(script), f"folder={raw}", "--quiet-for", "0.5")
     assert "already: 1" in added.stderr
     script.unlink()
-    step = count // 10 if IS_LONG else 3
+    step = max(count // 10, 3)
     for first in range(0, count - 2, step):
         for scan in range(first, min(first + step, count - 2)):
             (raw / f"scan {scan}.txt").write_text("x")

@@ -16,12 +16,13 @@ import pytest
 from meshflow import adopt, dry_run
 from meshflow.protocol.records import State
 from tests.patience import PATIENCE_S
+from tests.skips import seed_cases
 from tests.system.real_mesh import local_mesh
 from tests.volumes.daily_model import SCRIPT, STEPS, TEMPORARY, Lane, Model
 
 pytestmark = pytest.mark.system
 
-SEEDS = range(40 if os.environ.get("MESHFLOW_LONG") else 2)
+SEEDS = seed_cases(2, 40)
 DAMAGED = "# nothing but a comment\n"
 
 
