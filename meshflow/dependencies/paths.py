@@ -138,11 +138,13 @@ class CodeVersion(NamedTuple):
         return cls(roots, {} if snapshot is None else snapshot.paths, origin.changes)
 
     def path_of(self, name: str) -> str:
-        """The path of a dependency with this name."""
+        """The path of a dependency with this name; empty: it is in no root, as after a search of parent folders."""
         if name.startswith("/") or name in self.paths:
             return self.paths.get(name, name)
         number, _, inside = name.partition("/")
-        return os.path.join(self.roots[int(number)], inside) if int(number) < len(self.roots) else ""
+        if not number.isdecimal() or int(number) >= len(self.roots):
+            return ""
+        return os.path.join(self.roots[int(number)], inside)
 
     def entries_of(self, name: str) -> Collection[str] | None:
         """The names that a folder will have in the snapshot; None: it has all that are there."""

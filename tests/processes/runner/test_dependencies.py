@@ -10,7 +10,7 @@ import pytest
 from meshflow.dependencies import recording
 from meshflow.dependencies.check import RecordedResult, first_change, own_view
 from meshflow.dependencies.paths import CodeVersion
-from meshflow.protocol.dependencies import Dependency, Kind, Record, decode, encode
+from meshflow.protocol.dependencies import ABSENT, FILE, Dependency, Kind, Record, decode, encode
 from tests.processes.supervisor_bench import SupervisorBench, data_of
 
 
@@ -131,3 +131,10 @@ def test_a_call_of_another_host_is_not_judged_by_the_disk_of_this_one(tmp_path: 
     absent = (Dependency(Kind.EXISTS, f"{tmp_path}/scan.h5"),)
     here, there = (RecordedResult([], encode(Record(host, absent))) for host in (os.uname().nodename, "detector"))
     assert (here.is_valid(b"", ""), there.is_valid(b"", "")) == (True, False)
+
+
+@pytest.mark.parametrize("name", ["pyproject.toml", ".git/HEAD", "²", "-1"])
+def test_a_file_that_a_task_has_looked_for_above_its_snapshot_is_absent(tmp_path: Path, name: str) -> None:
+    view = own_view(CodeVersion((str(tmp_path),)))
+    assert not first_change([Dependency(Kind.EXISTS, name, ABSENT)], view)
+    assert first_change([Dependency(Kind.EXISTS, name, FILE)], view)
