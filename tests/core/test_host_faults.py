@@ -109,3 +109,9 @@ def test_a_node_is_not_kept_idle_while_no_other_host_can_be_compared():
     assert hosts.takers() == "abc"
     hosts.complete("b")
     assert (hosts.fail(4, "a", OTHER), hosts.takers()) == (True, "bc")
+
+
+def test_a_job_is_excused_only_once_for_each_host():
+    hosts = Hosts()
+    hosts.complete("c")
+    assert [hosts.fail(1, node, HOST) for node in "ab" * 10] == [True, True] + [False] * 18

@@ -1,6 +1,7 @@
 """Lost nodes, and one notification for each problem of a mesh."""
 
 import random
+from types import SimpleNamespace
 
 import pytest
 
@@ -130,3 +131,19 @@ def test_a_node_that_stays_away_after_a_power_cut_is_lost(survivors: str, told: 
     membership = Membership(nodes.members["A"], PRESETS["lan"], nodes.rng, known=nodes.members.values())
     nodes.health["A"] = MeshHealth(membership, incidents, saved)
     assert nodes.run(90) == told
+
+
+def test_a_node_that_becomes_the_reporter_again_observes_anew() -> None:
+    me = Nodes("b").members["b"]
+    living = [me]
+    health = MeshHealth(SimpleNamespace(me=me, nodes=lambda: living), incidents, HealthRecord())
+
+    def announcements(rounds: int) -> int:
+        return sum(len(health.poll(replace(bare_status(me), **LOW), 0.0)[1]) for _ in range(rounds))
+
+    assert announcements(2) == 0
+    living.append(Nodes("a").members["a"])
+    assert announcements(40) == 0
+    living.pop()
+    assert announcements(2) == 0
+    assert announcements(40) == 1

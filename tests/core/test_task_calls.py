@@ -57,8 +57,8 @@ class Calling:
         assert [*scheduler.states.illegal_transitions(), *contradictions(scheduler, self.driven.dispatcher)] == []
         return [each for each in answers if isinstance(each, SignalAnswer)]
 
-    def start_all(self):
-        for job in self.owner.make_jobs(self.owner.sendable(self.driven.dispatcher.remove_run(RUN)), ANN, 0.0):
+    def start_all(self, needs=""):
+        for job in self.owner.make_jobs(self.owner.sendable(self.driven.dispatcher.remove_run(RUN), needs), ANN, 0.0):
             assert job.payload in self.owner.codes_of(job)
         self.settle()
 

@@ -2,6 +2,8 @@
 
 import asyncio
 import contextvars
+import subprocess
+import sys
 import threading
 from collections.abc import AsyncIterator, Iterator
 from typing import Any
@@ -9,6 +11,7 @@ from typing import Any
 import pytest
 
 from meshflow.models.event_loop import SharedLoop
+from tests.patience import PATIENCE_S
 
 
 @pytest.fixture
@@ -65,3 +68,39 @@ def test_interrupted_function_and_its_generator_clean_up(shared: Any) -> None:
     with pytest.raises(SystemExit):
         shared.run(work(), is_call=False)
     assert cleaned
+
+
+def test_tasks_of_helpers_are_cancelled_after_a_failed_call(shared: Any) -> None:
+    started = []
+
+    def helper() -> None:
+        started.append(asyncio.create_task(asyncio.Event().wait()))
+
+    async def work() -> None:
+        helper()
+        raise KeyError
+
+    with pytest.raises(KeyError):
+        shared.run(work(), is_call=True)
+    assert started[0].cancelled()
+
+
+FORKING = """
+import asyncio, os
+from meshflow.models.event_loop import shared_loop
+
+parent = shared_loop()
+parent.run(asyncio.sleep(0), is_call=False)
+if not os.fork():
+    print("own loop:", shared_loop() is not parent, flush=True)
+    parent.loop.close()
+    os._exit(0)
+os.wait()
+parent.loop.call_soon_threadsafe(int)
+print("wakes up:", bool(parent.loop._selector.select(0)))
+"""
+
+
+def test_a_fork_has_its_own_loop_and_may_close_that_of_its_parent() -> None:
+    said = subprocess.check_output([sys.executable, "-c", FORKING], text=True, timeout=PATIENCE_S)
+    assert said.splitlines() == ["own loop: True", "wakes up: True"]

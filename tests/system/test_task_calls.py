@@ -5,6 +5,7 @@ import os
 import random
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 import pytest
 
@@ -387,3 +388,12 @@ def test_a_large_attribute_of_an_error_is_whole_or_missing(start):
         return len(whole.value.best), hasattr(cut.value, "best")
 
     assert result(start(parent)) == (900_000, False)
+
+
+def test_a_task_that_catches_the_refusal_of_a_call_still_fails(start):
+    @task(concurrency=1)
+    def recursive():
+        with suppress(BaseException):
+            recursive()
+
+    assert "calls itself" in failure(start(lambda: recursive()))

@@ -16,6 +16,7 @@ from meshflow.packing.submission import Submission, pack
 from meshflow.protocol.records import State
 from meshflow.session.runs.creation import save_snapshot
 from meshflow.session.runs.provenance import provenance
+from meshflow.tasks import script_selection
 from tests.patience import PATIENCE_S
 
 HEAD = """
@@ -251,3 +252,16 @@ def test_a_notebook_travels_with_its_modules(client: Client, top: Path) -> None:
         write(top, FILES)
         edit(top, name)
         assert bool(meshflow.dry_run(top / "flow.py").tasks[0].why) == is_used
+
+
+@pytest.mark.parametrize(("limit", "name"), [("_MAX_FOLDERS", "{}/a.sh"), ("_MAX_ENTRIES", "{}.sh")])
+def test_the_search_for_scripts_ends_in_a_large_project(tmp_path: Path, monkeypatch, limit: str, name: str) -> None:
+    write(tmp_path / "large", {name.format(number): "true" for number in range(10)})
+    monkeypatch.setattr(script_selection, limit, 5)
+    assert 0 < len(script_selection._search(str(tmp_path / "large"), "")) <= 5
+
+
+def test_the_search_leaves_out_data_environments_hidden_and_large_files(tmp_path: Path) -> None:
+    others = {"a.csv": "1", "notes": "text", "env/pyvenv.cfg": "", "env/a.py": "", ".git/a.sh": "", "b.R": "#" * 2**21}
+    write(tmp_path, {"tools/run": "#!/bin/sh", **others})
+    assert script_selection._search(str(tmp_path), "") == ["tools/run"]

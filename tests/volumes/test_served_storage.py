@@ -2,6 +2,7 @@
 
 import errno
 import hashlib
+import io
 import os
 import resource
 import socket
@@ -147,3 +148,32 @@ def test_an_output_gets_the_group_and_the_default_acl_of_its_folder(served, top,
     (results / "deep/by hand").touch()
     assert rights(results / "deep/made") == rights(results / "deep/by hand")
     assert (results / "secret").stat().st_mode & 0o777 == 0o400
+
+
+@pytest.mark.parametrize("uses_cache", [False, True])
+def test_a_file_that_changes_before_its_download_is_not_taken_for_the_old_one(served, top, uses_cache, monkeypatch):
+    def call(request, transfer):
+        if transfer is not None and (top / "raw").read_bytes() == b"old":
+            (top / "raw").write_bytes(b"new")
+        return ServerLink.call(served._link, request, transfer)
+
+    (top / "raw").write_bytes(b"old")
+    monkeypatch.setattr(served._link, "call", call)
+    monkeypatch.setattr(served, "_uses_cache", uses_cache)
+    assert served.fetch("raw", top.parent / "copy") == (3, hashlib.sha256(b"new").hexdigest())
+    assert (top.parent / "copy").read_bytes() == b"new"
+
+
+def test_an_open_connection_writes_nothing_after_its_folder_has_gone(served, top):
+    served.publish(draft(served, "first", b"x"))
+    top.rename(top.with_name("unmounted"))
+    with pytest.raises(VolumeFailed, match="has gone"):
+        served.write_note("note", b"x")
+    assert not top.exists()
+
+
+def test_an_output_that_grows_during_its_upload_is_refused(served, monkeypatch):
+    send_pieces = Channel.send_pieces
+    monkeypatch.setattr(Channel, "send_pieces", lambda channel, _: send_pieces(channel, io.BytesIO(b"longer")))
+    with pytest.raises(VolumeFailed, match="was changed while it was sent"):
+        draft(served, "out", b"short")

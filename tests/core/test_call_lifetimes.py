@@ -1,0 +1,167 @@
+"""What becomes of calls and their waits when the caller ends or starts again."""
+
+import pytest
+
+from meshflow.core.owner.relay import Relay
+from meshflow.protocol import wire
+from meshflow.protocol.effects import Send
+from meshflow.protocol.inbox import SentValue, inbox_of
+from meshflow.protocol.keys import attempt_key
+from meshflow.protocol.messages import Signal
+from meshflow.protocol.records import Batch, Noted, State, Stop
+from meshflow.protocol.task_calls import CALL, CallEnds, CallStarted, ReadEnds
+from tests.core.builders import ANN, RUN, attempt
+from tests.core.test_task_calls import Calling, call
+
+ROOT = 0
+CHILD = 3
+
+
+def running(*calls):
+    run = Calling()
+    run.start_all()
+    for request in calls:
+        run.ask(ROOT, request)
+    run.start_all()
+    return run
+
+
+def holding(needs):
+    """A run in which `CHILD` runs with these needs."""
+    run = running(call("holder", needs=needs, retries=1))
+    run.start_all(needs)
+    return run
+
+
+def open_calls(run, caller=ROOT):
+    return [*run.fold.calls.callers[caller].open]
+
+
+def restart(run):
+    run.end(ROOT, State.FAILED)
+    run.start_all()
+
+
+def test_a_call_is_neither_confirmed_nor_sent_before_it_is_logged():
+    run = running()
+    run.owner.calls.signal(ANN, Signal(RUN, "key", CALL, {"request": wire.encode(call("x"))}), ROOT)
+    assert run.driven.queued() == []
+    assert not any(isinstance(each, Send) for each in run.owner.flush(0.0, 0.0))
+
+
+def test_only_the_current_attempt_can_call():
+    run = running()
+    restart(run)
+    relay = Relay(run.owner, run.driven.asks, 1.0)
+    for number, key in enumerate(("outdated", "current"), 1):
+        signal = Signal(RUN, f"{attempt_key(attempt(ROOT, number))}/1", CALL, {"request": wire.encode(call(key))})
+        relay.from_task(ANN, signal, 0.0)
+    assert open_calls(run) == ["current"]
+
+
+def test_only_cleanups_outlive_their_caller():
+    run = running(call("plain"), call("finally", is_cleanup=True), call("always", always=True))
+    run.end(ROOT)
+    assert open_calls(run) == ["finally", "always"]
+    assert run.fold.states[CHILD] is State.CANCELLED
+
+
+def test_a_stopping_run_lets_calls_finish_and_admits_only_cleanups():
+    run = running(call("running"))
+    run.owner.ask_stop(Stop.STOP, "enough")
+    run.ask(ROOT, call("late"))
+    run.ask(ROOT, call("finally", is_cleanup=True))
+    run.end(ROOT)
+    assert open_calls(run) == ["running", "finally"]
+
+
+@pytest.mark.parametrize("state", [State.FAILED, State.COMPLETED], ids=["starts again", "ends"])
+@pytest.mark.parametrize(("needs", "left"), [("stage=1", []), ("cpus=1", ["move"])])
+def test_no_call_outlives_the_attempt_that_holds_a_named_resource(state, needs, left):
+    run = holding(needs)
+    for caller in (CHILD, CHILD + 1):
+        run.ask(caller, call("move", is_cleanup=True))
+        run.start_all()
+    run.end(CHILD, state)
+    assert open_calls(run, CHILD) == open_calls(run, CHILD + 1) == left
+
+
+@pytest.mark.parametrize(
+    ("state", "at_most_once", "expected"),
+    [
+        (State.FAILED, False, CallStarted("fit_2")),
+        (State.FAILED, True, CallStarted("fit", has_ended=True)),
+        (State.COMPLETED, False, CallStarted("fit", has_ended=True)),
+    ],
+)
+def test_a_failed_caller_repeats_only_failed_calls_without_at_most_once(state, at_most_once, expected):
+    request = call("x", at_most_once=at_most_once)
+    run = running(request)
+    run.end(CHILD, state)
+    restart(run)
+    assert wire.decode(CallStarted, run.ask(ROOT, request)[0].result) == expected
+
+
+def test_a_holder_cannot_start_again_after_a_call_with_at_most_once():
+    run = holding("stage=1")
+    run.ask(CHILD, call("expose", at_most_once=True))
+    run.end(CHILD, State.FAILED)
+    run.start_all("stage=1")
+    assert "at_most_once" in run.ask(CHILD, call("move"))[0].error
+
+
+def test_a_call_cannot_borrow_more_than_its_caller_holds():
+    run = holding("stage=1")
+    assert "holds only stage=1" in run.ask(CHILD, call("move", needs="stage=2"))[0].error
+
+
+def test_a_called_map_ends_with_its_last_instance():
+    run = running(call("map", splits=()))
+    for task in range(CHILD, CHILD + 3):
+        assert open_calls(run) == ["map"]
+        run.end(task, row_count=2)
+        run.start_all()
+    (end,) = wire.decode(CallEnds, run.ask(ROOT, ReadEnds(0))[0].result).ends
+    assert end.count == 2
+
+
+def read_inbox(run, values, now):
+    """Let the owner read the inbox to its end. Returns the waits that are over."""
+    scheduler = run.owner.scheduler
+    batches = [Batch(inbox_of(RUN), seq, "", (Noted("", sent=value),), 0.0) for seq, value in enumerate(values)]
+    scheduler.release_awaiting(now, 0.0)
+    for answer in (batches, ()):
+        scheduler.value_waits.request(now)
+        scheduler.value_waits.note_read(answer)
+    scheduler.release_awaiting(now, 0.0)
+    return [wait for wait in run.fold.value_waits.values() if wait.is_over]
+
+
+@pytest.mark.parametrize("value", [SentValue("ok", "1", False), None], ids=["value", "timeout"])
+@pytest.mark.parametrize("is_nested", [False, True])
+def test_an_orphaned_wait_ends_only_after_its_call_is_made_again(value, is_nested):
+    wait = call("wait", wait_name="ok", wait_s=10.0)
+    request = call("outer") if is_nested else wait
+    run = running(request)
+    if is_nested:
+        run.ask(CHILD, wait)
+    assert read_inbox(run, [], 0.0) == []
+    restart(run)
+    assert read_inbox(run, [value] if value else [], 10_000.0) == []
+    run.ask(ROOT, request)
+    assert [each.value for each in read_inbox(run, [], 10_000.0)] == [value]
+
+
+def test_an_orphaned_wait_is_cancelled_when_its_caller_makes_other_calls():
+    run = running(call("work"), call("wait", wait_name="ok"))
+    restart(run)
+    run.ask(ROOT, call("other"))
+    assert open_calls(run) == ["work", "other"]
+
+
+def test_a_task_gets_its_value_only_after_the_log_has_it():
+    run = running(call("wait", wait_name="ok"))
+    assert read_inbox(run, [SentValue("ok", "1", False)], 0.0)
+    assert run.driven.queued() == []
+    run.settle()
+    assert run.driven.queued() == [CHILD]

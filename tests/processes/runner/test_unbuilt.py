@@ -1,0 +1,27 @@
+"""Which jobs may end in the node's own Python, before their environment is built."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from meshflow.processes.runner import unbuilt
+from meshflow.processes.runner.cache_client import AttemptEnd
+from meshflow.protocol.outcomes import PLAIN
+from meshflow.protocol.profile import Profile
+from meshflow.protocol.records import State
+
+
+@pytest.mark.parametrize(
+    ("state", "packages", "runs_functions", "may_end"),
+    [
+        (State.COMPLETED, {"pathlib", "meshflow"}, True, True),
+        (State.COMPLETED, {"pathlib", "numpy"}, True, False),
+        (State.COMPLETED, {"numpy"}, False, True),
+        (State.QUEUED, set(), False, False),
+    ],
+)
+def test_work_and_values_of_other_packages_need_the_environment(state, packages, runs_functions, may_end, monkeypatch):
+    monkeypatch.setattr(unbuilt, "unpickled_packages", lambda: packages)  # Its audit hook could not be removed.
+    job = SimpleNamespace(profile=Profile(runs_functions=runs_functions).encoded())
+    ended = AttemptEnd(state, PLAIN, b"value", None)
+    assert unbuilt.checked(ended, job) is (ended if may_end else unbuilt.NEEDS_ENVIRONMENT)
