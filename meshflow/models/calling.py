@@ -4,12 +4,16 @@ The state belongs to the process and not to a context, so that the threads of a 
 """
 
 import functools
+import logging
 import sys
 import threading
 from collections.abc import Callable, Mapping, Sequence
+from types import CodeType, FrameType
 from typing import Any, Protocol, TypeVar, cast
 
 from meshflow.models.wiring import current_wiring
+
+_LOG = logging.getLogger(__name__)
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -19,6 +23,11 @@ class Caller(Protocol):
 
     def call(self, entry: Callable[..., Any], arguments: Sequence[Any], keywords: Mapping[str, Any]) -> Any:
         """Start the tasks that `entry` adds to a wiring, and return the handle of their result."""
+
+    def call_or_defer(
+        self, entry: Callable[..., Any], arguments: Sequence[Any], keywords: Mapping[str, Any], code: CodeType
+    ) -> Any:
+        """As `call`, for a workflow function that `code`, or other code of the task, may only want to inspect."""
 
     def finish(self, returned: Any) -> Any:
         """Wait for all calls. Returns the result of the task whose function has returned this."""
@@ -37,12 +46,47 @@ def callable_in_tasks(entry: F) -> F:
 
     @functools.wraps(entry)
     def call(*arguments: Any, **keywords: Any) -> Any:
-        global caller
-        # The top of a module that a task imports may call a workflow function for its `Dag`.
-        if make_caller is None or current_wiring() is not None or sys._getframe(1).f_code.co_name == "<module>":
+        if make_caller is None or not _is_in_task(sys._getframe(1)):
             return entry(*arguments, **keywords)
-        with _lock:
-            own = caller = caller or make_caller()
-        return own.call(entry, arguments, keywords)
+        return _own_caller().call(entry, arguments, keywords)
 
     return cast(F, call)
+
+
+def callable_or_inspected_in_tasks(entry: F) -> F:
+    """The same for a function that returns a `Dag` outside of tasks. A task that inspects the value gets that `Dag`."""
+
+    @functools.wraps(entry)
+    def call(*arguments: Any, **keywords: Any) -> Any:
+        frame = sys._getframe(1)
+        if make_caller is None or not _is_in_task(frame):
+            return entry(*arguments, **keywords)
+        from meshflow.models.dag_uses import Use, use_of_call  # Few tasks need it.
+
+        use = use_of_call(frame.f_code, frame.f_lasti)
+        if use is Use.HANDLE:
+            return _own_caller().call(entry, arguments, keywords)
+        if use is Use.UNKNOWN:
+            return _own_caller().call_or_defer(entry, arguments, keywords, frame.f_code)
+        dag = entry(*arguments, **keywords)
+        if use is Use.NAME:
+            _LOG.warning(
+                "workflow %r was not started, because only its name is read; to run it, use .result()", dag.name
+            )
+        return dag
+
+    return cast(F, call)
+
+
+def _is_in_task(frame: FrameType) -> bool:
+    """The top of a module that a task imports may call a workflow function for its `Dag`."""
+    return current_wiring() is None and frame.f_code.co_name != "<module>"
+
+
+def _own_caller() -> Caller:
+    global caller
+    with _lock:
+        if caller is None:
+            assert make_caller is not None
+            caller = make_caller()
+        return caller

@@ -22,7 +22,7 @@ from typing import Any, Generic, ParamSpec, TypeVar, get_type_hints, overload
 
 from meshflow.errors import UsageError
 from meshflow.interpreter import annotations, byte_code
-from meshflow.models.calling import callable_in_tasks
+from meshflow.models.calling import callable_or_inspected_in_tasks
 from meshflow.models.dag import Dag
 from meshflow.models.idle_script import remind_at_exit
 from meshflow.models.job_needs import OfWorkflow
@@ -88,11 +88,11 @@ class WorkflowFunction(Generic[P]):
         Dag(self.name, queue=queue)  # Reports errors in these here, and not at each submission.
         remind_at_exit(function)
 
-    @callable_in_tasks
+    @callable_or_inspected_in_tasks
     def __call__(self, /, *arguments: P.args, **keywords: P.kwargs) -> Any:
         """The `Dag` for these arguments, which are taken as they are. In another workflow function, its tasks become
         part of that one's dag instead, and the call returns what the function returns. In a task, its tasks start, and
-        the call returns a handle.
+        the call returns a handle, unless the task inspects the `Dag`, as in `survey(2).tasks`.
 
         Raises whatever the function raises, and:
             UsageError: the arguments do not fit the function, or a call of a task in it is wrong.

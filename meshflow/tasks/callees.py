@@ -32,6 +32,19 @@ def find_callees(tasks: Iterable[BaseTask], project: str) -> list[tuple[list[Bas
     return [(callers, callees) for callers, callees in found if callees]
 
 
+def own_functions(caller: Any) -> Iterator[FunctionType]:
+    """The user's functions that a task may run in its own process, and so not those of its callees."""
+    seen: dict[int, object] = {}
+    worklist = [caller._function, caller._arguments, caller._keywords]
+    for value in worklist:
+        if id(value) in seen or _examples_of(value) is not None:
+            continue
+        seen[id(value)] = value
+        if type(value) is FunctionType and user_code.may_define(value):
+            yield value
+        worklist += _parts_of(value)
+
+
 def _search(caller: Any, project: str) -> list[BaseTask]:
     roots, defaults = [caller._function, caller._arguments, caller._keywords], caller._defaults
     found: list[BaseTask] = []

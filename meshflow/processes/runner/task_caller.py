@@ -9,13 +9,17 @@ import sys
 import threading
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
+from functools import cached_property, partial
+from types import CodeType
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
 from meshflow.dependencies.observer import observer
 from meshflow.errors import RequestFailed, TaskFailed, UsageError
+from meshflow.fingerprints.fingerprint import Fingerprints
 from meshflow.ids import workflow_of
 from meshflow.models.action import Action
 from meshflow.models.call_site import is_in_cleanup
+from meshflow.models.dag_uses import may_inspect
 from meshflow.models.task import BaseTask
 from meshflow.models.task_data import RETURNED, returned_by
 from meshflow.models.wiring import load_defaults, map_leaves
@@ -49,6 +53,8 @@ from meshflow.protocol.task_calls import (
 )
 from meshflow.tasks.call_handle import CallHandle
 from meshflow.tasks.call_wiring import Scope, WiredCall, evaluated, wire_call
+from meshflow.tasks.callees import own_functions
+from meshflow.tasks.deferred_calls import DeferredCalls
 from meshflow.tasks.mapping import with_own_streams
 from meshflow.tasks.step import Step
 
@@ -93,6 +99,8 @@ class TaskCaller:
         self._awaited_keys: set[str] = set()
         self._refusal: CallsRefused | None = None
         self._forwarded = ""
+        self._task = task
+        self._deferred = DeferredCalls()
 
     def _ask(self, kind: type[A], request: CallRequest, action: str = CALL) -> A:
         return wire.decode(kind, self._client.ask_owner(action, wire.encode(request, is_sound=True)))
@@ -105,21 +113,67 @@ class TaskCaller:
 
     def call(self, entry: Callable[..., Any], arguments: Sequence[Any], keywords: Mapping[str, Any]) -> CallHandle[Any]:
         """Start a call, unless an earlier attempt has made it."""
-        target, *rest = [*map(evaluated, arguments)] or [None]
+        arguments = [*map(evaluated, arguments)]
+        self._deferred.start()
+        return self._prepare(entry, arguments, keywords)()
+
+    def call_or_defer(
+        self, entry: Callable[..., Any], arguments: Sequence[Any], keywords: Mapping[str, Any], code: CodeType
+    ) -> CallHandle[Any]:
+        """Call a workflow function. If the task might inspect the value instead, the start waits for its first use."""
+        arguments = [*map(evaluated, arguments)]
+        if not (may_inspect(code) or self._may_inspect) or _handles_in([arguments, keywords]):
+            return self.call(entry, arguments, keywords)
+        copies = map_leaves((arguments, keywords), lambda leaf: leaf)
+        make_dag = partial(entry, *copies[0], **copies[1])
+        return self._deferred.add(self._prepare(entry, arguments, keywords, is_deferred=True), make_dag)
+
+    @cached_property
+    def _may_inspect(self) -> bool:
+        with _unobserved():
+            return any(may_inspect(function.__code__) for function in own_functions(self._task))
+
+    def _prepare(
+        self,
+        entry: Callable[..., Any],
+        arguments: Sequence[Any],
+        keywords: Mapping[str, Any],
+        *,
+        is_deferred: bool = False,
+    ) -> Callable[[], CallHandle[Any]]:
+        """Identify a call, and return the function that starts it."""
+        target, *rest = arguments or [None]
         given = with_own_streams(self._generator_uses, (*rest, *keywords.values()))
         arguments = (target, *given[: len(rest)])[: len(arguments)]
         call = wire_call(entry, arguments, dict(zip(keywords, given[len(rest) :], strict=True)), self._scope)
-        with self._lock, _unobserved(), run_data.collected(data := run_data.RunData()):
+        data = run_data.RunData()
+        with self._lock, _unobserved(), run_data.collected(data):
             self._settings.complete_steps(call)
             fingerprints = self._settings.fingerprints()
             identity = self._requests.identify(call, fingerprints)
+            pack = partial(self._pack, call, identity, fingerprints)
+            if not is_deferred:
+                return partial(self._find_or_start, call, identity, pack, data)
+            request = pack()
+        # The task may change its arrays before the call starts.
+        data.blobs = {key: bytes(blob) for key, blob in data.blobs.items()}
+        return partial(self._find_or_start, call, identity, lambda: request, data)
+
+    def _pack(self, call: WiredCall, identity: Identity, fingerprints: Fingerprints) -> StartCall:
+        is_cleanup = isinstance(sys.exception(), RunStopping) or is_in_cleanup(sys._getframe())
+        return self._requests.request(call, identity, fingerprints, is_cleanup=is_cleanup)
+
+    def _find_or_start(
+        self, call: WiredCall, identity: Identity, pack: Callable[[], StartCall], data: run_data.RunData
+    ) -> CallHandle[Any]:
+        with self._lock, _unobserved(), run_data.collected(data):
             while True:
                 self._expect(call, identity)
                 if (end := self._ends.by_key.get(identity.key)) is None:
-                    is_cleanup = isinstance(sys.exception(), RunStopping) or is_in_cleanup(sys._getframe())
-                    request = self._requests.request(call, identity, fingerprints, is_cleanup=is_cleanup)
+                    request = replace(pack(), key=identity.key)
                     started = self._start(request, data)
-                    self._cleanups += [identity.key] * (is_cleanup or all(task.runs_always for task in call.tasks))
+                    if request.is_cleanup or all(task.runs_always for task in call.tasks):
+                        self._cleanups.append(identity.key)
                     end = self._ends.first([identity.key]) if started.has_ended else None
                 if end is None or not self._is_outdated(end):
                     break
@@ -175,10 +229,12 @@ class TaskCaller:
 
     def first(self, keys: Sequence[str]) -> str:
         """Wait for the first of these calls to end."""
+        self._deferred.start()
         return self._ends.first(keys).key
 
     async def ended(self, key: str) -> None:
         """Completes in the running event loop when the call has ended. Cancelling its last await cancels the call."""
+        self._deferred.start()
         with _unobserved():
             import asyncio
 
@@ -197,6 +253,7 @@ class TaskCaller:
 
     def result(self, key: str) -> Any:
         """Wait for a call, and return its result. Raises the error of its failed task."""
+        self._deferred.start()
         end = self._completed(key)
         values = [*end.values]
         while len(values) < end.count:
@@ -248,6 +305,7 @@ class TaskCaller:
             returned.data[RETURNED] = (self._resolve(returned_by(returned.data)),)
         else:
             returned = self._resolve(returned)
+        self._deferred.finish()
         for key in [*self._unused_waits]:
             self.cancel(key)
         for key in self._awaited_keys & self._unread.keys():

@@ -1,0 +1,117 @@
+"""Calls of workflow functions whose use is not evident from the calling code (`models/dag_uses.py`).
+
+Such a call is packed at once, so it has the values of that moment. Its first use decides whether it starts.
+
+Invariants:
+1. A call that was inspected as a `Dag` never starts.
+2. The other calls start in their order, before the task starts or awaits any call. At the latest they start when the
+   task returns, unless the task has only inspected workflows.
+"""
+
+import logging
+import threading
+from collections.abc import Callable
+from functools import cached_property
+from typing import Any
+
+from meshflow.errors import UsageError
+from meshflow.models.dag import Dag
+from meshflow.models.dag_uses import DAG_ATTRIBUTES
+from meshflow.tasks.call_handle import CallHandle
+
+_LOG = logging.getLogger(__name__)
+
+_HANDLE_FIELDS = ("_name", "_wiring", "_path", "_calls", "_key", "_site")
+
+
+class DeferredCalls:
+    """Those of one attempt. Any thread may use it."""
+
+    def __init__(self) -> None:
+        self._lock = threading.RLock()
+        self._undecided: dict[DeferredCall, None] = {}
+        self._has_inspected = False
+        self._has_started = False
+
+    def add(self, start: Callable[[], CallHandle[Any]], make_dag: Callable[[], Dag]) -> "DeferredCall":
+        """A new call, with the functions for its two meanings."""
+        call = DeferredCall(self, start, make_dag)
+        with self._lock:
+            self._undecided[call] = None
+        return call
+
+    def note_inspected(self, call: "DeferredCall") -> None:
+        """The call no longer starts with the others."""
+        with self._lock:
+            self._undecided.pop(call, None)
+            self._has_inspected = True
+
+    def start(self, *more: "DeferredCall") -> None:
+        """Start all undecided calls, and these."""
+        with self._lock:
+            self._has_started = True
+            for call in (*self._undecided, *more):
+                self._undecided.pop(call, None)
+                call._become_handle()
+
+    def finish(self) -> None:
+        """The task has returned."""
+        if self._has_started or not self._has_inspected:
+            self.start()
+        elif self._undecided:
+            _LOG.warning("this task has only inspected workflows, so its unused calls of workflows were not started")
+
+
+class DeferredCall(CallHandle[Any]):
+    """Acts as a `Dag` until one of the fields of a handle is needed."""
+
+    def __init__(self, calls: DeferredCalls, start: Callable[[], CallHandle[Any]], make_dag: Callable[[], Dag]) -> None:
+        self._deferred = calls
+        self._start = start
+        self._make_dag = make_dag
+        self._is_started = False
+        self._is_inspected = False
+
+    def _become_handle(self) -> None:
+        if not self._is_started:
+            vars(self).update(vars(self._start()))
+            self._is_started = True
+
+    @cached_property
+    def _dag(self) -> Dag:
+        self._deferred.note_inspected(self)
+        return self._make_dag()
+
+    @property  # type: ignore[misc]
+    def __class__(self) -> type:
+        """For `isinstance(value, Dag)`."""
+        return type(self) if self._is_started else Dag
+
+    @property
+    def name(self) -> str:
+        """The name of the dag, or after the start that of the task with the result."""
+        return self._name if self._is_started else self._dag.name
+
+    def __getattr__(self, name: str) -> Any:
+        if name in DAG_ATTRIBUTES:
+            if self._is_started:
+                raise UsageError(
+                    f"this workflow has started, so it has no {name!r}; inspect WORKFLOW.make_dag({{...}})"
+                )
+            self._is_inspected = True
+            return getattr(self._dag, name)
+        if name in _HANDLE_FIELDS:
+            if self._is_inspected:
+                raise UsageError(f"workflow {self.name!r} was inspected as a Dag; to run it, call its function again")
+            self._deferred.start(self)
+            return vars(self)[name]
+        raise AttributeError(f"the call of a workflow function has no attribute {name!r}")
+
+    def __bool__(self) -> bool:
+        return super().__bool__() if self._is_started else True
+
+    def __repr__(self) -> str:
+        return super().__repr__() if self._is_started else repr(self._make_dag())
+
+    def __format__(self, spec: str) -> str:
+        return super().__format__(spec) if self._is_started else format(self._dag, spec)
