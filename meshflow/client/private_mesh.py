@@ -151,6 +151,7 @@ class PrivateMesh:
             self.not_kept = str(problem)
             return
         close_in_forks(self._removal.enter_context(lock))
+        place = place._replace(temporary_folder=str(self._folder))
         self._place = place._replace(output_file=str(output_file.absolute())) if output_file else place
 
     def start(self, config: "Config", plans: Sequence[NodePlan], libraries: Sequence[str] = ()) -> None:

@@ -47,6 +47,8 @@ class Place(NamedTuple):
     max_bytes: int
     output_file: str = ""
     """The file of `-O`."""
+    temporary_folder: str = ""
+    """For what does not fit into the store. It is removed with the command."""
 
     @property
     def command_locks(self) -> CommandLocks:

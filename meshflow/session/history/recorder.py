@@ -4,18 +4,22 @@ import json
 import os
 import shutil
 import time
+from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from meshflow.config.config import Config
+from meshflow.errors import StoreFull
+from meshflow.ids import RunId
 from meshflow.node.store_locator import GivenStore
-from meshflow.protocol.requests import RemoveNodes
+from meshflow.protocol.requests import RemoveNodes, RemoveRun
 from meshflow.protocol.resources import size_text
 from meshflow.session.history import bound
 from meshflow.session.history.command_store import CommandStore
 from meshflow.session.history.interrupted import end_runs, end_runs_of_dead_commands
 from meshflow.session.history.locks import CommandLocks
+from meshflow.session.history.overflow import OverflowStore
 from meshflow.session.history.place import CannotKeep, Place
 from meshflow.store.base import BUSY_S, Store
 from meshflow.store.open import is_mongo, open_store, sqlite_path
@@ -45,17 +49,41 @@ class Recorder:
             if self._path is not None and shutil.disk_usage(self._path).free < RESERVED_BYTES:
                 raise CannotKeep(f"the disk of {self._path} is nearly full")
             self._opened = opened.pop_all()
+        self._overflow: OverflowStore | None = None
+        if self._path is not None:
+            self._overflow = OverflowStore(self._store, self._path, Path(place.temporary_folder))
         self._view = CommandStore(
-            self._store, place.command, json.dumps([*options, place.output_file]).encode(), os.getcwd()
+            self._overflow or self._store,
+            place.command,
+            json.dumps([*options, place.output_file]).encode(),
+            os.getcwd(),
         )
         self.for_node = GivenStore(self._view, None if self._path is None else ValueFiles(self._path))
 
     def finish(self) -> str:
         """End the runs that the stopped node has left open, and apply the bounds. Returns a note for the user, or an
         empty text. Raises as the store."""
+        overflow = self._overflow
+        if overflow is None or not (overflow.has_moved or overflow.lacks_values):
+            return self._complete_history()
+        cause = f"the disk of {self._path} had no room"
+        if not overflow.has_moved:
+            with suppress(StoreFull):
+                self._complete_history()
+            return f"{cause}, so this run is kept without some large results; a retry would compute them again"
+        try:
+            self._complete_history(outdated=overflow.runs)
+        except StoreFull:
+            return f"{cause}, so the rest of this run is not kept; it will be listed as cancelled, but do not retry it"
+        return f"{cause}, so this run is not kept"
+
+    def _complete_history(self, outdated: Iterable[RunId] = ()) -> str:
+        """As `finish`. The `outdated` runs have gone on elsewhere, and are removed."""
         place, store, folder = self._place, self._store, Path(self._place.locks)
         with self._view.in_use, self._opened:
             end_runs(store, place.command, time.time())
+            for run in outdated:
+                store.perform([RemoveRun(run)])
             place.command_locks.remove()
             bound.note_cached(store, place.command, self._view.cached)
             end_runs_of_dead_commands(store, folder, wait_s=0.0)

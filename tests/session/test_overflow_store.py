@@ -1,0 +1,97 @@
+"""Whenever the disk of the history becomes full, the node gets the answers of a store that has room."""
+
+from contextlib import closing
+
+import pytest
+
+from meshflow.errors import StoreFull
+from meshflow.protocol import requests as ask
+from meshflow.protocol.records import Batch, RunRecord, State
+from meshflow.session.history import overflow
+from meshflow.store.memory import MemoryStore
+
+EARLIER = "e" * 24
+RUN = "f" * 24
+DAG = f"{RUN}/main:1"
+LARGE = bytes(100_000)
+
+
+def record(run, at, parent=None, foreground="command"):
+    return RunRecord(run=run, name="", workflow="w", queue="q", created_at=at, parent=parent, foreground=foreground)
+
+
+BEFORE = [ask.CreateRun(record(EARLIER, 1.0, foreground=""), {"value/kept": b"k"}, {"data": {"a": 1}, "meta": {}})]
+WRITES = [
+    ask.CopyBlob(RUN, EARLIER, "value/kept"),
+    ask.CopyDocument(RUN, EARLIER),
+    ask.CreateRun(record(RUN, 2.0), {"workflow": b"w"}),
+    ask.CreateRun(record(DAG, 3.0, RUN), {}),
+    ask.Append(Batch(DAG, 0, "first", (), 4.0)),
+    ask.PutBlob(DAG, "value/large", LARGE),
+    ask.ExtendField(RUN, "data", "list", (1,), "token"),
+    ask.WriteOutput(DAG, "fit", 1, "stdout", 0, b"line"),
+    ask.Append(Batch(DAG, 0, "rival", (), 5.0)),
+    ask.UpdateRun(DAG, 1, State.COMPLETED),
+    ask.Append(Batch(DAG, 1, "second", (), 6.0)),
+]
+READS = [
+    *(ask.GetBlob(RUN, key) for key in ("workflow", "value/kept", "value/large", "missing")),
+    *(ask.CopyBlob(RUN, RUN, key) for key in ("value/large", "missing")),
+    *(ask.LoadRun(run) for run in (EARLIER, RUN, DAG)),
+    ask.GetField(RUN, "data", ""),
+    ask.ReadLog(DAG),
+    ask.ReadOutput(RUN),
+    ask.ListRuns(is_open=True),
+    ask.ListRuns(limit=2),
+]
+
+
+class StoreWithQuota(MemoryStore):
+    refuses = staticmethod(lambda request: False)
+
+    def perform(self, requests):
+        if any(self.refuses(each) for each in requests if not isinstance(each, ask.READS)):
+            raise StoreFull("full")
+        return super().perform(requests)
+
+
+@pytest.fixture
+def history():
+    history = StoreWithQuota()
+    history.perform(BEFORE)
+    return history
+
+
+@pytest.fixture
+def store(history, tmp_path):
+    with closing(overflow.OverflowStore(history, tmp_path, tmp_path)) as store:
+        yield store
+
+
+def expected():
+    return MemoryStore().perform([*BEFORE, *WRITES, *READS])[1:]
+
+
+@pytest.mark.parametrize("count", range(len(WRITES)))
+def test_runs_move_when_the_history_takes_nothing_more(store, history, count):
+    answers = store.perform(WRITES[:count])
+    history.refuses = lambda request: True
+    answers += [store.perform([each])[0] for each in (*WRITES[count:], *READS)]
+    assert answers == expected()
+    assert store.has_moved
+
+
+def test_runs_stay_if_only_a_value_exceeds_the_quota(store, history):
+    history.refuses = lambda request: getattr(request, "data", None) == LARGE
+    assert store.perform([*WRITES, *READS]) == expected()
+    assert (store.lacks_values, store.has_moved) == (True, False)
+
+
+def test_nothing_moves_to_a_disk_that_is_full_too(store, history, monkeypatch):
+    monkeypatch.setattr(overflow, "free_bytes", lambda path: 1000)
+    history.refuses = lambda request: True
+    with pytest.raises(StoreFull):
+        store.perform(WRITES)
+    history.refuses = lambda request: False
+    assert store.perform([*WRITES, *READS]) == expected()
+    assert (store.lacks_values, store.has_moved) == (False, False)
