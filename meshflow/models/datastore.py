@@ -120,7 +120,7 @@ class DataStoreDocument:
 
     def save_notebook(self, dag: str, task: str, content: bytes) -> None:
         """Save what the page shows of the notebook of a task. Unlike the document, it stays as long as the run."""
-        self._store(PutBlob(self._run, notebook_key(dag, task), content))
+        self._store(PutBlob(self._run, notebook_key(dag, task), bytes(memoryview(content))))
 
     def _append(self, key: str, values: list[Any], section: DataStoreDocumentSection) -> bool:
         encoded = tuple(encode(value, key) for value in values)

@@ -33,6 +33,7 @@ class TaskContext:
 
     def progress(self, done: float, total: float | None = None) -> None:
         """Show how far the task has come, in the terminal and the dashboard. This is cheap enough for inner loops.
+        An infinite `total` counts as unknown.
 
         Raises:
             UsageError: an argument is not a number.

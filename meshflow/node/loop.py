@@ -36,7 +36,7 @@ from meshflow.node.timer import LATE_S, Timer
 from meshflow.processes.supervisor.cache_service import ResultCache
 from meshflow.processes.supervisor.pool import SupervisorSettings
 from meshflow.processes.supervisor.supervisor import Supervisor
-from meshflow.protocol import folders
+from meshflow.protocol import folders, wire
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.blob_messages import AskBlob, BlobAt
 from meshflow.protocol.catalog import POOLS, SCHEDULES, Entry, Recurring, pools_in
@@ -65,7 +65,7 @@ from meshflow.protocol.jobs import ChainJob, Job
 from meshflow.protocol.key_messages import AskKeys, UseKeys
 from meshflow.protocol.keys import RESULT_PREFIXES, value_key
 from meshflow.protocol.member import NO_STORE, STARVED
-from meshflow.protocol.messages import Finished, MembershipMessage, Message, Report, Returned
+from meshflow.protocol.messages import Finished, MembershipMessage, Message, Report, Returned, Signal
 from meshflow.protocol.outcome_adapter import with_outcome
 from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.parts import DATA
@@ -524,6 +524,9 @@ class NodeLoop:
         """An attempt has ended. Its large result and rows are saved before the end is reported."""
         if self._is_closing and finished.state is State.FAILED:
             return  # The task was killed because this node stops. As after `kill -9`, it runs again on another node.
+        if (finished.limit or finished.facts) and (too_large := self._message_error(_without_values(finished))):
+            self._fail(finished.attempt, f"the report of its end {too_large}")
+            return
         is_sent = is_calls(finished.attempt.run) and result is None
         size_bytes = largest_of(finished) if result is None or finished.rows else len(result)
         if too_large := size_error(size_bytes, self._max_value_bytes, self._max_sent_bytes if is_sent else 0):
@@ -550,6 +553,13 @@ class NodeLoop:
         data, must_store = result or finished.value.inline, self.node.must_store(finished)
         self._stalls.saving[report.attempt] = value_key(report.attempt, persist=persist)
         self._blobs.save_result(finished.attempt, data, saved, persist=persist, must_store=must_store)
+
+    def _message_error(self, content: Finished | Signal) -> str:
+        """Why an owner cannot receive this from a task; empty: it can. The message would be repeated for ever."""
+        size_bytes = len(wire.encode(content, is_sound=True))
+        if size_bytes <= self._max_sent_bytes:
+            return ""
+        return f"has {size_bytes} bytes, and a message has room for {self._max_sent_bytes} (limits.max_message_bytes)"
 
     def passed_on(self, finished: Finished, result: MemoryFile) -> None:
         """An attempt has completed with a large result, for which its chain was given room."""
@@ -589,6 +599,9 @@ class NodeLoop:
                 files = self._value_files()
                 self._supervisor.answer(attempt, call, None if files is None else bytes(files.folder))
                 return
+        if too_large := self._message_error(Signal(attempt.run, "", action, arguments, None)):
+            self._supervisor.answer(attempt, call, None, f"the request {too_large}")
+            return
         if too_large := size_error(len(data or b""), self._max_value_bytes):
             self._supervisor.answer(attempt, call, None, f"the data for the dag {too_large}")
             return
@@ -641,6 +654,13 @@ class NodeLoop:
             self._read(effect.attempt, effect.call, request)
         else:
             self._supervisor.answer(effect.attempt, effect.call, effect.result, effect.error)
+
+
+def _without_values(finished: Finished) -> Finished:
+    """The parts of a report that cannot travel as blobs, and that the code of a task chooses freely."""
+    return Finished(
+        finished.attempt, finished.state, Value(), finished.limit, finished.reason, 0.0, 0.0, facts=finished.facts
+    )
 
 
 def notify_ready() -> None:

@@ -73,3 +73,10 @@ def test_an_instant_is_a_date_in_utc() -> None:
 @pytest.mark.parametrize(("at", "year"), [(-1e300, 1970), (1e300, 9999)])
 def test_out_of_range_timestamp_is_clamped(at: float, year: int) -> None:
     assert instant(at).year == year
+
+
+def test_a_name_with_too_many_levels_for_a_message_is_left_out() -> None:
+    tree = {}
+    for name in ("fit", "a." * 100 + "a"):
+        place(tree, name, {"worker": "lab"})
+    assert tree == {"fit": {"worker": "lab"}}

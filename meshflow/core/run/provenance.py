@@ -11,6 +11,9 @@ from meshflow.core.run.dagrun import DagRun
 
 _LAST_INSTANT = datetime(9999, 12, 31, tzinfo=UTC).timestamp()
 
+_MAX_LEVELS = 64
+"""A much deeper document cannot be encoded, and the end of the run in the same batch would never be logged."""
+
 
 def instant(at: float) -> datetime:
     """Wall-clock seconds as the date in the document. Times outside of the calendar become the nearest possible
@@ -56,7 +59,9 @@ def dag_provenance(
 
 def place(tree: dict[str, object], dotted: str, fields: dict[str, object]) -> None:
     """Put `fields` under a name in which dots separate levels, as everywhere in the document. They are left out if
-    another name already uses a level as a field (a task `a.queue` beside a task `a`)."""
+    another name already uses a level as a field (a task `a.queue` beside a task `a`), or if there are too many levels."""
+    if dotted.count(".") >= _MAX_LEVELS:
+        return
     for level in dotted.split("."):
         below = tree.setdefault(level, {})
         if not isinstance(below, dict):

@@ -11,6 +11,7 @@ Invariants:
    again.
 """
 
+import math
 import struct
 
 from meshflow.errors import PeerError
@@ -82,6 +83,8 @@ def parse_ends(completed: TasksCompleted) -> list[End]:
             started_at, ended_at, size = _HEAD.unpack_from(data, at)
         except struct.error as problem:
             raise PeerError(f"no ends of tasks: {problem}") from None
+        if not math.isfinite(ended_at - started_at):
+            raise PeerError("no ends of tasks: a time is not finite")
         at += _HEAD.size + size
         found.append((data[at - size : at], started_at, ended_at))
     if at > len(data):

@@ -18,9 +18,9 @@ import os
 import select
 import socket
 import sys
-import time
 from collections.abc import Callable, Iterator
 from functools import partial
+from time import time as wall_clock  # A task may replace `time.time`.
 from typing import TYPE_CHECKING, assert_never
 
 # This module does not use these imports, but nearly every task does. All task processes share the imports of the
@@ -251,7 +251,7 @@ class TaskRunner:
             if not self._accept(frame):
                 self._link.refuse(frame.number)
                 continue
-            self._meter, misfit.began_at = Meter(), time.time()
+            self._meter, misfit.began_at = Meter(), wall_clock()
             self._import_log.profile = misfit.profile = frame.job.profile
             if (folders := frame.job.folders if isinstance(frame.job, DagJob) else ()) or run_folders.active:
                 task_folders.begin_job(folders, self._link)
@@ -333,7 +333,7 @@ class TaskRunner:
         result = Value()
         last = first + len(chain.more)
         is_last = False
-        began_at = time.time()  # Unlike other clocks, it also goes on while the host sleeps.
+        began_at = wall_clock()  # Unlike other clocks, it also goes on while the host sleeps.
         for number, name in self._each_task(first, chain):
             job, self._followed_chain = chain.single(number - first, result), first if number < last else 0
             ended, started_at, ended_at, is_last = self._run(job, name, number, files)
@@ -399,12 +399,12 @@ class TaskRunner:
     def _run_calls(self, body: Callable[[], AttemptEnd]) -> _End:
         """Run a batch or a lease. Calls may use the state that other calls of their program have left, as in a pool of
         processes."""
-        started_at = time.time()
+        started_at = wall_clock()
         try:
             ended = body()
         except BaseException as exc:
             ended = self._failure(exc)
-        ended_at = time.time()
+        ended_at = wall_clock()
         return ended, started_at, ended_at, self._clean_up(ended_at - started_at)
 
     def _lease(self, job: LeaseJob) -> AttemptEnd:
@@ -415,7 +415,7 @@ class TaskRunner:
 
     def _run(self, job: SingleJob, name: str, number: int, files: _Files) -> _End:
         """Run the task `name` of a job."""
-        started_at, self._running, self._is_staged = time.time(), None, False
+        started_at, self._running, self._is_staged = wall_clock(), None, False
         error_text = ""
         try:
             observer.begin()
@@ -440,7 +440,7 @@ class TaskRunner:
             )
         if task_notes.pending:
             ended = replace(ended, outcome=ended.outcome.with_notes(task_notes.take()))
-        ended_at = time.time()
+        ended_at = wall_clock()
         took_s = ended_at - started_at
         if took_s > BUSY_S:
             ended = replace(ended, usage=self._meter.take(took_s))

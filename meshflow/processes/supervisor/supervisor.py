@@ -16,6 +16,7 @@ All calls and callbacks belong to the thread of the event loop.
 """
 
 import asyncio
+import math
 import time
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
@@ -153,12 +154,13 @@ class Supervisor:
 
     @property
     def progress(self) -> tuple[tuple[Attempt, float, float], ...]:
-        """What the running tasks have passed to `context.progress`, as in `NodeStatus`."""
+        """What the running tasks have passed to `context.progress`, as in `NodeStatus`. Clients decode only finite
+        numbers, so any other total counts as unknown, and any other count is left out."""
         found = []
         for process in self._allocator.busy.values():
             done, total, number = process.progress.reported
-            if number and (head := process.head) is not None and head.number == number:
-                found.append((head.attempt, done, total))
+            if number and (head := process.head) is not None and head.number == number and math.isfinite(done):
+                found.append((head.attempt, done, total if math.isfinite(total) else 0.0))
         return tuple(found)
 
     @property

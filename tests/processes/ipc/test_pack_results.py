@@ -83,3 +83,11 @@ def test_corrupt_size_does_not_read_beyond_shared_memory(progress: Progress) -> 
 
     assert seen is not None
     assert len(seen.ends) == len(progress.buffer)
+
+
+@pytest.mark.parametrize("times", [("inf", "1"), ("1", "nan"), ("inf", "inf")])
+def test_times_that_an_owner_could_not_decode_are_refused(progress: Progress, times) -> None:
+    notes = ResultBuffer(progress)
+    notes.add(1, b"", *map(float, times))
+    with pytest.raises(PeerError, match="not finite"):
+        parse_ends(notes.frame())

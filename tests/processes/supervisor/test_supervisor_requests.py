@@ -5,6 +5,8 @@ from collections.abc import Callable
 from typing import Any
 from unittest.mock import ANY
 
+import pytest
+
 from meshflow.models.task_data import MultiTaskData, TaskData
 from meshflow.packing import datasets
 from meshflow.protocol.attempts import Attempt
@@ -412,3 +414,19 @@ def test_initial_data_of_a_sub_dag_survives_the_way_through_two_tasks(bench: Sup
     assert signal.data is not None
 
     assert data_of(bench.run(read, initial=datasets.load_data(signal.data)))["seen"] == 7
+
+
+@pytest.mark.parametrize(
+    ("done", "total", "shown"),
+    [("1", "4", [(1, 4)]), ("1", "inf", [(1, 0)]), ("1", "nan", [(1, 0)]), ("nan", "4", []), ("-inf", "inf", [])],
+)
+def test_progress_has_only_numbers_that_clients_can_decode(bench: SupervisorBench, done, total, shown) -> None:
+    def report(data: Given, store: Given, signal: Given, context: Given) -> None:
+        context.progress(float(done), float(total))
+        signal.stop_workflow()
+
+    attempt = bench.start(report)
+    request = asked(bench, attempt)
+    assert [each[1:] for each in bench.supervisor.progress] == shown
+    bench.supervisor.answer(attempt, request.call, {})
+    assert bench.end(attempt).state is State.COMPLETED
