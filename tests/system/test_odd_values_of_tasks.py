@@ -17,7 +17,7 @@ from meshflow import Client, task, wait_for, workflow
 from meshflow.errors import AbortWorkflow, StopTask
 from meshflow.models import Action, MultiTaskData, TaskData
 from meshflow.models.datastore import DataStoreDocument
-from meshflow.models.option_table import For, names_for
+from meshflow.models.option_table import OPTIONS, For, names_for
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task_context import TaskContext
 from meshflow.protocol.outcomes import Cause
@@ -121,7 +121,8 @@ CALLS = {
     "retry delay": lambda value, *_: look_and_cancel(task(throw, retries=9, retry_delay=value, backoff=value)(0)),
     "wait_for": lambda value, *_: look_and_cancel(wait_for(value)),
     "wait_for timeout": lambda value, *_: look_and_cancel(wait_for("answer", value)),
-    **{f"option {name}": with_option(name) for name in ("name", *names_for(For.STEPS))},
+    **{f"option {name}": with_option(name) for name in names_for(For.STEPS) if OPTIONS[name].reader is not bool},
+    "option name": with_option("name"),
 }
 
 
@@ -174,9 +175,11 @@ def test_node_answers_while_a_task_reports_an_infinite_total(client, tmp_path):
     @task
     def search(*, context):
         context.progress(1, math.inf)
+        (tmp_path / "begun").touch()
         eventually((tmp_path / "gate").exists, "the gate opens")
 
     run = client.submit(workflow(name="main")(lambda: search()))
-    eventually(lambda: "is at 1 and runs" in str(run.explain()), "the progress is shown")
+    eventually((tmp_path / "begun").exists, "the task runs")
+    eventually(lambda: "is at 1 and runs" in run.explain("search").text, "the progress is shown")
     (tmp_path / "gate").touch()
     assert run.result() is None

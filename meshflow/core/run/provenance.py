@@ -59,7 +59,7 @@ def dag_provenance(
 
 def place(tree: dict[str, object], dotted: str, fields: dict[str, object]) -> None:
     """Put `fields` under a name in which dots separate levels, as everywhere in the document. They are left out if
-    another name already uses a level as a field (a task `a.queue` beside a task `a`), or if there are too many levels."""
+    another name already uses a level as a field (a task `a.queue` beside a task `a`), or if the name is too deep."""
     if dotted.count(".") >= _MAX_LEVELS:
         return
     for level in dotted.split("."):
