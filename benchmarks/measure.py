@@ -79,19 +79,19 @@ def percentile(values: Sequence[float], share: float) -> float:
     return sorted(values)[math.ceil(share * len(values)) - 1]
 
 
-def answer(script: str, measure: Callable[[], Report]) -> None:
+def answer(script: str, measure: Callable[[], Report], *, is_update: bool = False) -> None:
     """Measure, print the table, and write it to `results/<script>.json`. Who is told to end leaves nothing running."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     load = os.getloadavg()
     report = measure()
     show(report)
-    path = save(report, script, load)
+    path = save(report, script, load, is_update=is_update)
     print(f"written to {path.relative_to(ROOT)}; load average before: {load[0]:.1f}", flush=True)
 
 
 def show(report: Report) -> None:
-    """Print the report as a table."""
-    rows: list[tuple[str, ...]] = [("", "median", "min", "max", "runs", "wanted", "unit")]
+    """Print the report as a table. The value of several samples is their median."""
+    rows: list[tuple[str, ...]] = [("", "value", "min", "max", "samples", "wanted", "unit")]
     for figure in report.figures:
         numbers = [shown(value) for value in (figure.median, min(figure.values), max(figure.values))]
         rows.append((figure.name, *numbers, str(len(figure.values)), figure.target, figure.unit))
@@ -107,21 +107,26 @@ def show(report: Report) -> None:
         print(f"skipped: {line}")
 
 
-def save(report: Report, script: str, load: Sequence[float]) -> Path:
-    """Write the report to `results/<script>.json`, with machine, versions, commit, and the load average from before."""
+def save(report: Report, script: str, load: Sequence[float], *, is_update: bool = False) -> Path:
+    """Write the report to `results/<script>.json`, with machine, versions, commit, and the load average from before.
+    `is_update`: the other figures in the file stay, and each new one has this information as its own `origin`."""
     RESULTS.mkdir(exist_ok=True)
     path = RESULTS / f"{script}.json"
-    figures = [{**asdict(figure), "median": figure.median} for figure in report.figures]
-    content = {
-        "question": report.question,
-        "figures": figures,
-        "skipped": report.skipped,
+    figures = [asdict(figure) for figure in report.figures]
+    origin = {
         "measured_at": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
         "load_average": {"before": load, "after": os.getloadavg()},
         "machine": _machine(),
         "versions": {"python": platform.python_version(), **report.versions},
         "commit": _commit(),
     }
+    if is_update:
+        content = json.loads(path.read_text(encoding="utf-8"))
+        merged = {each["name"]: each for each in content["figures"]}
+        merged |= {each["name"]: {**each, "origin": origin} for each in figures}
+        content["figures"] = [*merged.values()]
+    else:
+        content = {"question": report.question, "figures": figures, "skipped": report.skipped, **origin}
     path.write_text(json.dumps(content, indent=1) + "\n", encoding="utf-8")
     return path
 

@@ -1,9 +1,9 @@
 """How do real programs run on MeshFlow, Ray, Dask, DBOS and Temporal, and pipelines of files on their peers?
 
-    python -m benchmarks.real_work [--work NAME ...] [--system NAME ...] [--rounds N]
+    python -m benchmarks.real_work [--work NAME ...] [--system NAME ...] [--rounds N] [--update]
 
 The programs are in `real/`. Each kind of work starts each system anew, in this Python and with a temporary home. With
-`--work` or `--system`, the figures are printed but not saved, except for `--work files large_file`.
+`--work` or `--system`, the figures are printed but not saved, except with `--update` or `--work files large_file`.
 """
 
 import argparse
@@ -28,8 +28,8 @@ _MEASURE_S = 600.0
 _UNITS = {"time": "ms", "cpu": "ms", "memory": "MB"}
 
 ROUNDS = {
-    **{"real": 4, "empty": 1, "script": 3, "model": 1},
-    **{"frames": 3, "frames_loop": 1, "frames_calls": 1, "to_task": 1, "to_program": 3},
+    **{"real": 4, "empty": 3, "script": 3, "model": 3},
+    **{"frames": 3, "frames_loop": 3, "frames_calls": 3, "to_task": 3, "to_program": 3},
     **{"files": 3, "large_file": 3},
 }
 """The kinds of work, which are functions of `real/harness.py`, and how often each system does them."""
@@ -136,11 +136,17 @@ def main() -> None:
     parser.add_argument("--work", nargs="+", choices=ROUNDS, default=ROUNDS)
     parser.add_argument("--system", nargs="+", choices=SYSTEMS, default=SYSTEMS)
     parser.add_argument("--rounds", type=int, default=0, help="how often each system does each kind of work")
+    parser.add_argument("--update", action="store_true", help="save these figures, and keep all others")
     asked = parser.parse_args()
     parts = {name: work for name, work in _SAVED.items() if {*work} <= {*asked.work}}
     if asked.system is SYSTEMS and {*asked.work} == {kind for work in parts.values() for kind in work}:
         for name, work in parts.items():
             answer(name, partial(measure, work, SYSTEMS, asked.rounds))
+    elif asked.update:
+        for name, work in _SAVED.items():
+            chosen = [kind for kind in work if kind in asked.work]
+            if chosen:
+                answer(name, partial(measure, chosen, asked.system, asked.rounds), is_update=True)
     else:
         signal.signal(signal.SIGTERM, signal.default_int_handler)
         show(measure(asked.work, asked.system, asked.rounds))

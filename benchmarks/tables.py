@@ -12,7 +12,9 @@ that was measured, for figures are named `<thing>, <system>`. A test fails while
 import json
 import re
 import textwrap
+from collections.abc import Callable, Sequence
 from pathlib import Path
+from statistics import median
 from typing import Any
 
 from benchmarks.measure import RESULTS, ROOT, shown
@@ -25,10 +27,16 @@ CHART = RESULTS / "calls.svg"
 _MAX_COLUMNS = 10
 """A table of more things has a row for each thing, and a column for each system."""
 
+_SCHEDULER_REWRITTEN_AT = "2026-12-31T02:53:43Z"
+"""The time of commit 25a0a8f7. Earlier results are those of another scheduler."""
+
+_LEGEND = "Each cell has the median of n samples and their range, or with n=1 a single value."
+
 _HEADLINES = (
     ("real_work", "real run", OURS, "One host: six small tasks with pandas, SciPy and scikit-learn"),
     ("real_work", "real run", f"{OURS} warm", "One host: the same as a warm run"),
     ("real_work", "200 frames of 8 MB", OURS, "One host: correct and sum 200 images of 8 MB"),
+    ("real_work", "3 GB to the next task", OURS, "One host: a task passes an array of 3 GB to the next task"),
     ("real_work", "3 GB to the program", OURS, "One host: a task returns an array of 3 GB to your script"),
     ("four_hosts", "32 pairs", OURS, "Four hosts: create 64 arrays of 8 MB, and combine them in pairs"),
     ("four_hosts", "tree of 64", OURS, "Four hosts: create 64 arrays of 8 MB, and add them all up"),
@@ -43,6 +51,8 @@ _LOOPS = {
     "Temporal": "Temporal, a round with an activity",
 }
 """The figures of `durable_loop` in the README, by column."""
+
+_MS_IN = {"ms": 1, "s": 1000}
 
 _PLACE = re.compile(r"(<!-- measured: (\w+)(?: (\w+))? -->\n).*?(<!-- end -->)", re.DOTALL)
 
@@ -64,7 +74,7 @@ def draw_calls(path: Path) -> None:
     columns: dict[tuple[str, str], dict[str, float]] = {}
     for figure in result["figures"]:
         column, _, system = figure["name"].rpartition(", ")
-        columns.setdefault((column, figure["unit"]), {})[system] = figure["median"]
+        columns.setdefault((column, figure["unit"]), {})[system] = median(figure["values"])
     panels = [
         Bars(
             f"{column} ({unit}, {'less' if unit == 'ms' else 'more'} is better)",
@@ -72,7 +82,8 @@ def draw_calls(path: Path) -> None:
         )
         for (column, unit), bars in columns.items()
     ]
-    draw_bars(path, f"{result['question']} (commit {result['commit']})", panels, marked=OURS)
+    age = ", earlier scheduler" if _is_outdated(result) else ""
+    draw_bars(path, f"{result['question']} (commit {result['commit']}{age})", panels, marked=OURS)
 
 
 def filled(text: str) -> str:
@@ -85,26 +96,60 @@ def filled(text: str) -> str:
     return _PLACE.sub(fill, text)
 
 
+class _Origins:
+    """Where and when the figures of one table were measured. Each origin after the first has a mark."""
+
+    def __init__(self, describe: Callable[[dict[str, Any]], str]) -> None:
+        self._describe = describe
+        self._marks: dict[str, str] = {}
+
+    def mark(self, figure: dict[str, Any], result: dict[str, Any]) -> str:
+        """The mark for the cell of a figure."""
+        origin = figure.get("origin", result)
+        text = self._describe(origin)
+        if _is_outdated(origin):
+            text += " **These figures predate the scheduler of version 0.4.0, and today's may differ.**"
+        return self._marks.setdefault(text, "†" * len(self._marks))
+
+    def caption(self) -> str:
+        """The text below the table."""
+        parts = [f"{mark} {text}".lstrip() for text, mark in self._marks.items()]
+        return "\n".join(textwrap.fill(part, 120, break_on_hyphens=False) for part in (_LEGEND, *parts))
+
+
 def headlines() -> str:
     """The times of some rows, with the best one of each in bold."""
+    origins = _Origins(lambda origin: f"Measured at commit {origin['commit']} on {origin['machine']['processor']}.")
     lines = ["| Seconds; less is better | MeshFlow | Dask | Ray |", "|---|---:|---:|---:|"]
     for question, row, ours, title in _HEADLINES:
-        seconds = {
-            each["name"].replace(" distributed", ""): each["median"] / (1000 if each["unit"] == "ms" else 1)
-            for each in selected(_result(question), "time")["figures"]
-        }
-        lines.append(_headline(title, [seconds[f"{system}, {row}"] for system in (ours, "Dask", "Ray")]))
-    loop = {each["name"]: each["median"] for each in _result("durable_loop")["figures"]}
+        names = [f"time: {system}, {row}" for system in (ours, "Dask", "Ray")]
+        lines.append(_headline(title, _result(question), names, "s", origins))
     lines += ["", f"| Milliseconds | {' | '.join(_LOOPS)} |", "|---|" + "---:|" * len(_LOOPS)]
-    lines.append(_headline("One round of a loop that survives a crash", [loop[name] for name in _LOOPS.values()]))
-    results = map(_result, ("real_work", "four_hosts", "durable_loop"))
-    origins = dict.fromkeys(f"{each['commit']} on {each['machine']['processor']}" for each in results)
-    return "\n".join([*lines, "", f"Medians, measured at commit {' and '.join(origins)}."]) + "\n"
+    title = "One round of a loop that survives a crash"
+    lines.append(_headline(title, _result("durable_loop"), [*_LOOPS.values()], "ms", origins))
+    return "\n".join([*lines, "", origins.caption()]) + "\n"
 
 
-def _headline(title: str, times: list[float]) -> str:
-    cells = [f"**{each:.3g}**" if each == min(times) else f"{each:.3g}" for each in times]
+def _headline(title: str, result: dict[str, Any], names: list[str], unit: str, origins: _Origins) -> str:
+    by_name = {each["name"].replace(" distributed", ""): each for each in result["figures"]}
+    figures = [by_name[name] for name in names]
+    samples = [[value * _MS_IN[each["unit"]] / _MS_IN[unit] for value in each["values"]] for each in figures]
+    best = min(map(median, samples))
+    cells = [
+        _cell(values, "{:.3g}".format, is_bold=median(values) == best) + origins.mark(figure, result)
+        for figure, values in zip(figures, samples, strict=True)
+    ]
     return f"| {title} | {' | '.join(cells)} |"
+
+
+def _cell(values: Sequence[float], show: Callable[[float], str], *, is_bold: bool = False) -> str:
+    middle = f"**{show(median(values))}**" if is_bold else show(median(values))
+    spread = f"{show(min(values))} to {show(max(values))}, " if len(values) > 1 else ""
+    return f"{middle} ({spread}n={len(values)})"
+
+
+def _is_outdated(origin: dict[str, Any]) -> bool:
+    return bool(origin["measured_at"] < _SCHEDULER_REWRITTEN_AT)
 
 
 def selected(result: dict[str, Any], kind: str | None) -> dict[str, Any]:
@@ -116,18 +161,19 @@ def selected(result: dict[str, Any], kind: str | None) -> dict[str, Any]:
 
 def table(result: dict[str, Any]) -> str:
     """What was measured, with what was not, and where and when."""
-    medians: dict[tuple[str, str], str] = {}
+    origins = _Origins(_origin)
+    texts: dict[tuple[str, str], str] = {}
     columns: dict[str, str] = {}
     rows: dict[str, None] = {}
     for figure in result["figures"]:
         column, _, row = figure["name"].rpartition(", ")
         columns[column] = figure["unit"]
         rows[row] = None
-        medians[row, column] = shown(figure["median"])
+        texts[row, column] = _cell(figure["values"], shown) + origins.mark(figure, result)
     left_out = [line.partition(": ")[0] for line in result["skipped"]]
     rows.update(dict.fromkeys(name for name in left_out if ", " not in name))  # with it, only one thing was left out
     cells = [["", *(f"{column} ({unit})" for column, unit in columns.items())]]
-    cells += [[row, *(medians.get((row, column), "-") for column in columns)] for row in rows]
+    cells += [[row, *(texts.get((row, column), "-") for column in columns)] for row in rows]
     head, *body = zip(*cells, strict=True) if len(columns) > _MAX_COLUMNS else cells
     lines = [
         "| | " + " | ".join(head[1:]) + " |",
@@ -135,7 +181,7 @@ def table(result: dict[str, Any]) -> str:
         *("| " + " | ".join(each) + " |" for each in body),
         "",
         *(f"Not measured: {' '.join(line.split())}\n" for line in result["skipped"]),
-        _origin(result),
+        origins.caption(),
     ]
     return "\n".join(lines) + "\n"
 
@@ -144,11 +190,10 @@ def _origin(result: dict[str, Any]) -> str:
     machine, day = result["machine"], result["measured_at"].partition("T")[0]
     # The commit says which MeshFlow it was; many commits have the same version.
     versions = "; ".join(f"{name} {version}" for name, version in result["versions"].items() if name != OURS)
-    text = (
-        f"Medians, measured on {day} at commit {result['commit']} with {machine['cores']} cores "
+    return (
+        f"Measured on {day} at commit {result['commit']} with {machine['cores']} cores "
         f"({machine['processor']}). Versions: {versions}."
     )
-    return textwrap.fill(text, 120, break_on_hyphens=False)
 
 
 def _result(question: str) -> dict[str, Any]:

@@ -12,7 +12,7 @@ import pytest
 from packaging.requirements import Requirement
 
 from benchmarks import real_work
-from benchmarks.measure import RESULTS, Figure, percentile
+from benchmarks.measure import RESULTS, Figure, Report, percentile, save
 from benchmarks.peer import calling
 from benchmarks.plot import Bars, draw_bars
 from benchmarks.real.usage import memory_bytes
@@ -53,7 +53,11 @@ def test_the_chart_is_that_of_the_table_of_calls(tmp_path: Path) -> None:
 def test_each_table_stands_once_and_names_its_commit() -> None:
     text = "".join(path.read_text(encoding="utf-8") for path in DOCUMENTS)
     tables = re.findall(r"<!-- measured: (.*) -->", text)
-    assert len(set(tables)) == len(tables) == len(re.findall(r"at commit [0-9a-f]{12} ", text))
+    assert len(set(tables)) == len(tables)
+    for content in re.findall(r"<!-- measured: .*?<!-- end -->", text, re.DOTALL):
+        commits = re.findall(r"at commit (\S+)", content)
+        assert commits
+        assert all(re.fullmatch("[0-9a-f]{12}", commit) for commit in commits)
 
 
 def test_every_saved_result_is_shown() -> None:
@@ -70,12 +74,12 @@ def test_each_document_has_tables() -> None:
 def test_table_has_row_per_system_and_notes_missing_measurements() -> None:
     result = {
         "figures": [
-            {"name": "no-ops, each, MeshFlow", "unit": "calls/s", "median": 12_345.6},
-            {"name": "p50, MeshFlow", "unit": "ms", "median": 0.25},
-            {"name": "p50, Other", "unit": "ms", "median": 12.34},
+            {"name": "no-ops, each, MeshFlow", "unit": "calls/s", "values": [12_345.6]},
+            {"name": "p50, MeshFlow", "unit": "ms", "values": [0.25, 4.0, 0.125]},
+            {"name": "p50, Other", "unit": "ms", "values": [12.34]},
         ],
         "skipped": ["Third: there is\nno server", "no-ops, each, Other: too slow"],
-        "measured_at": "2026-01-02T03:04:05Z",
+        "measured_at": "2027-01-02T03:04:05Z",
         "machine": {"cores": 2, "processor": "CPU"},
         "commit": "abc",
         "versions": {"python": "3.11", "Other": "1"},
@@ -83,16 +87,28 @@ def test_table_has_row_per_system_and_notes_missing_measurements() -> None:
     assert table(result) == (
         "| | no-ops, each (calls/s) | p50 (ms) |\n"
         "|---|---:|---:|\n"
-        "| MeshFlow | 12,346 | 0.250 |\n"
-        "| Other | - | 12.3 |\n"
+        "| MeshFlow | 12,346 (n=1) | 0.250 (0.125 to 4.000, n=3) |\n"
+        "| Other | - | 12.3 (n=1) |\n"
         "| Third | - | - |\n"
         "\n"
         "Not measured: Third: there is no server\n"
         "\n"
         "Not measured: no-ops, each, Other: too slow\n"
         "\n"
-        "Medians, measured on 2026-01-02 at commit abc with 2 cores (CPU). Versions: python 3.11; Other 1.\n"
+        "Each cell has the median of n samples and their range, or with n=1 a single value.\n"
+        "Measured on 2027-01-02 at commit abc with 2 cores (CPU). Versions: python 3.11; Other 1.\n"
     )
+    assert "predate" in table({**result, "measured_at": "2026-12-30T12:00:00Z"})
+
+
+def test_updated_figures_name_their_own_commit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("benchmarks.measure.RESULTS", tmp_path)
+    monkeypatch.setattr("benchmarks.measure._commit", iter(["old", "new"]).__next__)
+    save(Report("?", (Figure("A, kept", "s", (10.0,)), Figure("A, again", "s", (20.0,)))), "question", ())
+    path = save(Report("?", (Figure("A, again", "s", (30.0, 50.0)),)), "question", (), is_update=True)
+    text = table(json.loads(path.read_text(encoding="utf-8")))
+    assert "| kept | 10.0 (n=1) |\n| again | 40.0 (30.0 to 50.0, n=2)† |" in text
+    assert re.findall(r"(† )?Measured on \S+ at commit (\w+)", text) == [("", "old"), ("† ", "new")]
 
 
 def test_figure_name_splits_into_subject_and_series() -> None:
