@@ -5,7 +5,8 @@ loaded already, so these functions are wrapped. Compiled code is not watched, an
 (`tracing.py`); for them, all files count that the task names (`file_events.py`, `commands.py`).
 
 Invariants:
-1. The task behaves as without the observer, and its tracebacks are the same. If observing fails, the record says so.
+1. The task behaves as without the observer, and the errors of wrapped functions have the same tracebacks. Only the live
+   stack shows the wrappers. If observing fails, the record says so.
 2. A task that uses nothing pays for one check of each audit event.
 """
 
@@ -456,8 +457,12 @@ class Observer:
         return call if isinstance(original, FunctionType) else _Unbound(call)
 
     def _wrap_path_function(self, original: Callable[..., Any]) -> Any:
-        def call(*arguments: Any) -> object:
-            path = original(*arguments)
+        def call(*arguments: Any, **keywords: Any) -> object:
+            try:
+                path = original(*arguments, **keywords)
+            except BaseException as exc:
+                exc.__traceback__ = exc.__traceback__ and exc.__traceback__.tb_next
+                raise
             if self._recording is not None and not frames.is_standard(sys._getframe(1)):
                 self._handle(file_events.on_path, (path,))
             return path

@@ -98,11 +98,15 @@ def wrap_popen(launch: Callable[[dict[str, Any]], bool]) -> None:
     @wraps(original)
     def start(process: Any, args: Any, *others: Any, **keywords: Any) -> None:
         given = signature.bind(process, args, *others, **keywords).arguments
-        if launch(given):
-            original(**given)
-            process.args = args
-        else:
-            original(process, args, *others, **keywords)
+        try:
+            if launch(given):
+                original(**given)
+                process.args = args
+            else:
+                original(process, args, *others, **keywords)
+        except BaseException as exc:
+            exc.__traceback__ = exc.__traceback__ and exc.__traceback__.tb_next  # Hides this frame.
+            raise
 
     subprocess.Popen.__init__ = start  # type: ignore[method-assign,assignment]
 

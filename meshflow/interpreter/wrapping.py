@@ -24,7 +24,11 @@ def wrap(
         def call(*arguments: Any, **keywords: Any) -> object:
             if before is not None:
                 before()
-            result = original(*arguments, **keywords)
+            try:
+                result = original(*arguments, **keywords)
+            except BaseException as exc:
+                exc.__traceback__ = exc.__traceback__ and exc.__traceback__.tb_next  # Hides this frame.
+                raise
             if after is not None:
                 after(result, *arguments, **keywords)
             return result

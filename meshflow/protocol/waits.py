@@ -11,20 +11,32 @@ from meshflow.ids import RunId
 
 
 class TaskState(IntEnum):
-    """The one state of a task at its owner. `core/owner/task_states.py` has the meanings and the transitions."""
+    """The one state of a task at its owner. `core/owner/task_states.py` has the transitions."""
 
     UPSTREAM = 0
+    """A parent has not ended, or its lost result is being computed again."""
     READY = 1
+    """The task is about to pass the holds. No task stays in this state."""
     BACKOFF = 2
+    """The delay before a retry has not passed."""
     UNLOGGED = 3
+    """A log entry must be stored before the task may start."""
     TAKEOVER = 4
+    """A new owner has not yet heard which attempts the nodes have."""
     PAUSED = 5
+    """The run is paused."""
     LIMITED = 6
+    """The option `concurrency` or `rate` allows no further attempt now."""
     QUEUED = 7
+    """The task is offered to the nodes that match its constraints."""
     CHAINED = 8
+    """The task was sent together with its parent, which has not ended."""
     RUNNING = 9
+    """A node has an attempt, which may still wait for a slot there."""
     ENDED = 10
+    """The task has its final state."""
     AWAITING = 11
+    """A `wait_for` has neither got its value nor timed out."""
 
 
 class Mismatch(IntEnum):

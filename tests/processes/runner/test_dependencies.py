@@ -93,6 +93,34 @@ def test_dependency_recording_leaves_errors_and_tracebacks_unchanged(single: Sup
     assert data_of(single.run(work)) == {"depths": [2, 2], "is_plain": True}
 
 
+@pytest.mark.parametrize(
+    "code",
+    [
+        "os.path.join('data', None)",
+        "os.path.join(folder='data')",
+        "os.path.abspath(None)",
+        "os.environ['NO SUCH VARIABLE']",
+        "import pathlib; pathlib.PurePath.__fspath__(pathlib.PurePath('a'), 1)",
+        "import h5py, io; h5py.File(io.BytesIO(), 'w')['missing']",
+    ],
+)
+def test_a_wrapped_function_fails_as_in_plain_python(single: SupervisorBench, code: str) -> None:
+    if "h5py" in code:
+        pytest.importorskip("h5py")
+
+    def work(data, *_):
+        try:
+            exec(code, {"os": os})
+        except (TypeError, KeyError) as problem:
+            data["error"] = str(problem)
+            data["frames"] = [frame.name for frame in traceback.extract_tb(problem.__traceback__)]
+
+    plain = {}
+    work(plain)
+    assert plain["frames"]
+    assert data_of(single.run(work)) == plain
+
+
 def test_folder_over_file_limit_is_recorded_as_unknown_dependency(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr(recording, "_MAX_DEPENDENCIES", 10)
     for number in range(300):
