@@ -9,7 +9,7 @@ from meshflow.protocol.events import RunClaimed
 from meshflow.protocol.member import NO_DISK, NO_LINK, SLOW_INPUT, STARVED, Member, keeper_name
 from meshflow.protocol.outcome_adapter import note_entry, read_outcome
 from meshflow.protocol.outcomes import Note, Topic
-from meshflow.protocol.records import State, TaskEnded
+from meshflow.protocol.records import State, Stop, TaskEnded
 from meshflow.testing.sim.checks import check_all, log_of
 from meshflow.testing.sim.cluster import Cluster
 from meshflow.testing.sim.programs import Program, define, workflow
@@ -259,6 +259,18 @@ def test_a_task_leaves_an_ailing_node_also_for_a_host_on_which_it_has_failed():
     last = cluster.world.executions[2]
     cluster.nodes[last.node].life.is_hanging = True
     assert (end_of(cluster, run, 15.0), starts(cluster).total()) == (State.COMPLETED, 4)
+
+
+@pytest.mark.parametrize("at_most_once", [False, True])
+def test_a_stopping_run_gives_up_a_stuck_task_unless_it_may_run_only_once(at_most_once):
+    cluster, _ = mesh()
+    run = submit(cluster, 1, Program(2.0), at_most_once=at_most_once)
+    cluster.run(1.0)
+    cluster.nodes[cluster.world.executions[0].node].life.is_hanging = True
+    cluster.ask_stop(run, Stop.STOP)
+    cluster.run_until_final(15.0)
+    assert cluster.record(run).state is (State.RUNNING if at_most_once else State.STOPPED)
+    assert starts(cluster).total() == 1
 
 
 def test_nodes_go_on_working_if_most_of_them_ail():

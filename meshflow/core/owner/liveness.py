@@ -29,7 +29,7 @@ from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.effects import Effect, Send
 from meshflow.protocol.member import NO_LINK, SLOW_INPUT, Member
 from meshflow.protocol.messages import Cancel, Owned
-from meshflow.protocol.records import Noted, ValuesLost
+from meshflow.protocol.records import Noted, Stop, ValuesLost
 
 
 class Liveness:
@@ -108,7 +108,8 @@ class Liveness:
     # --- stuck attempts ---
 
     def on_stuck(self, sender: NodeId, stuck: Sequence[tuple[Attempt, str]]) -> list[Effect]:
-        """These attempts make no progress, each for a cause. Give up the attempts that another host can make."""
+        """These attempts make no progress, each for a cause. Give up the attempts that another host can make,
+        also in a stopping run, which would otherwise never end."""
         effects: list[Effect] = []
         if any(cause == SLOW_INPUT and attempt.run == self._log.run for attempt, cause in stuck):
             self._recompute_values_on([node for node in self._dispatcher.ailing(NO_LINK) if node != sender])
@@ -119,8 +120,9 @@ class Liveness:
 
     def _can_do_better(self, task: int, node: NodeId, cause: str) -> bool:
         # An unhealthy node does not get the task again, and an input that is recomputed will arrive quickly.
-        is_solved = node in self._dispatcher.ailing(cause) if self._fold.is_open(task) else cause == SLOW_INPUT
-        if is_solved and self._dispatcher.has_hosts and self._placement.candidates(task):
+        lacks_input = self._fold.stop is Stop.NONE and not self._fold.is_open(task)
+        is_solved = cause == SLOW_INPUT if lacks_input else node in self._dispatcher.ailing(cause)
+        if is_solved and self._dispatcher.has_hosts and self._placement.substitutes(task):
             return True
         return self._placement.avoid(task, node)
 

@@ -67,7 +67,11 @@ class TaskPlacement:
 
     def candidates(self, task: int) -> list[NodeId]:
         """The healthy nodes that could make a further attempt at a task."""
-        if self._fold.tasks.shapes[task].at_most_once or self._fold.stop is not Stop.NONE:
+        return self.substitutes(task) if self._fold.stop is Stop.NONE else []
+
+    def substitutes(self, task: int) -> list[NodeId]:
+        """The same, regardless of a stop."""
+        if self._fold.tasks.shapes[task].at_most_once:
             return []
         return self._dispatcher.healthy_nodes(self._without_avoidance(task))
 
