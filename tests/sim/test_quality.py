@@ -6,17 +6,39 @@ from itertools import pairwise
 
 import pytest
 
+from meshflow.core.worker.pace import BRIEF_S
+from meshflow.core.worker.worker_settings import WorkerSettings
 from meshflow.protocol.events import RunClaimed
 from meshflow.protocol.graph import DagDefinition, WorkflowSpec
 from meshflow.protocol.records import State
 from meshflow.testing.sim.checks import check_all
 from meshflow.testing.sim.cluster import Cluster
-from meshflow.testing.sim.measures import executed_between, longest_idle_wait_s, messages_about_runs
+from meshflow.testing.sim.measures import (
+    executed_between,
+    idle_waits_s,
+    longest_idle_wait_s,
+    messages_about_runs,
+    waits,
+)
 from meshflow.testing.sim.programs import Options, Program, define, workflow
 from meshflow.testing.sim.workloads import flat
+from meshflow.testing.sim.world import Execution
 from tests.skips import LONG, STRESS
 
 ROUND_TRIP_S = 0.004
+
+MATCHING_S = 6 * ROUND_TRIP_S
+"""The time in which a job and a free slot find each other: report, offer, demand, work, and up to three owners that are
+asked in vain because their jobs have just gone elsewhere."""
+
+MESHES = [
+    (3, range(20)),
+    (10, range(4)),
+    pytest.param(3, range(20, 300), marks=LONG),
+    pytest.param(10, range(4, 50), marks=LONG),
+    pytest.param(30, range(5), marks=LONG),
+]
+"""Nodes and seeds."""
 
 COUNTS = [3, 10, pytest.param(30, marks=LONG)]
 """Nodes. More of them are in `test_steady.py`, at the same price for a job."""
@@ -49,23 +71,37 @@ def work_off(cluster: Cluster, durations_s: tuple[float, ...], fan_out: int) -> 
     check_all(cluster)
 
 
-@pytest.mark.parametrize("count", COUNTS)
-@pytest.mark.parametrize("fan_out", [1, 6], ids=["light", "heavy"])
-def test_no_job_waits_while_a_slot_that_could_run_it_is_idle(count: int, fan_out: int) -> None:
-    """But for the round trips in which the two find each other: report, offer, demand, work, and up to three owners
-    that are asked in vain because their jobs have just gone elsewhere. With rare seeds, such as 2, a busy node has
-    prefetched one of the last jobs, and returns the job only after `stale_s`."""
-    cluster = mesh(count)
-    work_off(cluster, (0.05,), fan_out * count)
-    assert longest_idle_wait_s(cluster) < 6 * ROUND_TRIP_S
+def was_prefetched(cluster: Cluster, execution: Execution) -> bool:
+    """Whether the job has waited on a busy node: it was returned, or has taken a slot at the instant of its release."""
+    ends = [each.ended_at for each in cluster.world.executions if each.node == execution.node]
+    return execution.attempt.attempt > 1 or execution.started_at in ends
+
+
+@pytest.mark.parametrize(("count", "seeds"), MESHES)
+@pytest.mark.parametrize(("fan_out", "duration_s"), [(1, 0.05), (6, 0.05), (6, 0.11)], ids=["light", "heavy", "long"])
+def test_no_job_waits_while_a_slot_that_could_run_it_is_idle(
+    count: int, seeds: range, fan_out: int, duration_s: float
+) -> None:
+    """Except for `MATCHING_S`, and for the one job that a busy node prefetches behind brief tasks. If the backlog ends
+    just then, that job waits at most until a running task ends."""
+    for seed in seeds:
+        cluster = mesh(count, seed)
+        work_off(cluster, (duration_s,), fan_out * count)
+        jobs = waits(cluster)
+        idle_s = idle_waits_s(cluster, [(job.ready_at, job.started_at) for job in jobs])
+        for job, seconds in zip(jobs, idle_s, strict=True):
+            if seconds >= MATCHING_S:
+                assert duration_s < BRIEF_S, (seed, job)
+                assert was_prefetched(cluster, job.execution), (seed, job)
+                assert seconds < duration_s + MATCHING_S, (seed, job)
 
 
 @pytest.mark.parametrize("count", COUNTS)
 def test_prefetched_jobs_are_returned_soon_when_tasks_turn_slow(count: int) -> None:
-    """A node holds 10 ms of work ahead, as measured on earlier tasks; what is stuck goes back after 20 ms."""
+    """A node holds 10 ms of work ahead, as measured on earlier tasks; what is stuck goes back after `stale_s`."""
     cluster = mesh(count)
     work_off(cluster, (0.005, 0.05, 0.2), 6 * count)
-    assert longest_idle_wait_s(cluster) < 0.02 + 2 * 6 * ROUND_TRIP_S
+    assert longest_idle_wait_s(cluster) < WorkerSettings().stale_s + MATCHING_S
 
 
 @STRESS
