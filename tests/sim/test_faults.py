@@ -1,7 +1,8 @@
 """A thousand seeds of trouble. Whatever is lost, doubled, delayed, cut, paused or killed, the promises hold.
 
 The first 60 are played each time, `MESHFLOW_LONG=1` plays all. What is checked is in `meshflow/testing/sim/checks.py`.
-A failure names the command that replays it.
+A failure names the command that replays it. Seeds that reproduce one bug have `callers=0`, because further runs would
+change their events.
 """
 
 import os
@@ -39,11 +40,11 @@ def test_invariants_hold_under_heavy_faults_on_eight_nodes(seed: int) -> None:
 
 
 def test_checks_accept_result_computed_from_value_lost_before_cancel() -> None:
-    play(Scenario(12, trouble="rough"))
+    play(Scenario(12, trouble="rough", callers=0))
 
 
 def test_a_claim_is_not_taken_for_the_admission_that_it_has_overtaken() -> None:
-    play(Scenario(42, trouble="partitions", streams=True))
+    play(Scenario(42, trouble="partitions", streams=True, callers=0))
 
 
 def test_without_faults_no_append_is_refused() -> None:
@@ -78,4 +79,4 @@ def test_a_half_broken_host_harms_nobody_else(fault: str, seeds: range) -> None:
 
 @pytest.mark.parametrize("seed", [32, 57])
 def test_owners_that_are_cut_off_cost_a_task_no_losses(seed: int) -> None:
-    play(Scenario(seed, trouble="partitions", streams=True))
+    play(Scenario(seed, trouble="partitions", streams=True, callers=0))

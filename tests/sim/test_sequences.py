@@ -38,7 +38,7 @@ def test_a_healed_link_works_in_time_only_because_stalled_connections_are_replac
 @pytest.mark.parametrize(
     "seeds",
     [
-        (20, 52, 64, 93, 96, 107, 117, 587),
+        range(2),
         *(pytest.param(range(first, first + 20), marks=LONG) for first in range(0, 200, 20)),
     ],
 )
@@ -47,8 +47,13 @@ def test_random_sequences(seeds):
         play(Scenario(seed, trouble=SEQUENCE))
 
 
+@pytest.mark.parametrize("seed", [20, 52, 64, 93, 96, 107, 117, 587])
+def test_chosen_sequences(seed):
+    play(Scenario(seed, trouble=SEQUENCE, callers=0))
+
+
 def test_a_node_that_was_just_cut_off_does_not_take_a_run_that_was_just_claimed():
-    play(Scenario(10, nodes=5, trouble=SEQUENCE))
+    play(Scenario(10, nodes=5, trouble=SEQUENCE, callers=0))
 
 
 @pytest.mark.parametrize("count", [2, 3])

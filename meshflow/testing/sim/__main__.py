@@ -76,6 +76,9 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--nodes", type=int, default=plain.nodes, help="nodes at the start (default: three to five)")
     parser.add_argument("--trouble", choices=TROUBLES, default=plain.trouble, help="which faults (default: usual)")
     parser.add_argument("--runs", type=int, default=plain.runs, help=f"workflows to submit (default: {plain.runs})")
+    parser.add_argument(
+        "--callers", type=int, default=plain.callers, help=f"workflows with calls and waits (default: {plain.callers})"
+    )
     parser.add_argument("--tasks", type=int, default=plain.tasks, help=f"most tasks of a dag (default: {plain.tasks})")
     parser.add_argument("--retry", action="store_true", help="retry what did not complete, under more faults")
     parser.add_argument("--streams", action="store_true", help="map most tasks over the results of others")

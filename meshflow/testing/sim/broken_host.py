@@ -11,6 +11,7 @@
 import math
 import random
 
+from meshflow.ids import RunId
 from meshflow.protocol.events import RunClaimed, RunLost
 from meshflow.protocol.outcomes import Cause, ErrorInfo, ErrorKind, Outcome
 from meshflow.protocol.records import State
@@ -20,6 +21,7 @@ from meshflow.testing.sim.violation import require
 from meshflow.testing.sim.world import Execution
 
 STANDSTILL_S = 15.0
+BREAKS_WITHIN_S = 3.0
 
 _END_S = 240.0
 _NOTICE_S = 5.0
@@ -29,6 +31,9 @@ _FULL_DISK = Outcome(Cause.RAISED, "OSError: No space left on device", error=Err
 _NO_DETECTOR = Outcome(Cause.RAISED, "ValueError: no detector", error=ErrorInfo(ErrorKind.OTHER, "ValueError"))
 
 FAULTS = ("deaf", "deaf-newcomer", "mute", "cut-link", "no-store", "slow", "hanging-disk", "full-disk", "failing")
+
+BLOCKING_FAULTS = ("no-store", "hanging-disk")
+"""An `at_most_once` task is never moved, so it would wait for as long as these last."""
 
 _EVIDENT_COUNTS = {"hanging-disk": 1, "full-disk": 1, "failing": 12, "slow": math.inf}
 """The number of tasks that must have gone wrong on the host before the others can know."""
@@ -44,6 +49,7 @@ class BrokenHost:
         self._victim = rng.choice(cluster.alive())
         self._broken_at = 0.0
         self._is_named = False
+        self._runs: list[RunId] = []
 
     def run(self, run_count: int) -> None:
         """Submit runs before and after the fault begins, wait for their ends, and check the promises.
@@ -54,14 +60,15 @@ class BrokenHost:
         cluster, rng = self._cluster, self._rng
         for number in range(run_count):
             cluster.world.clock.after(rng.uniform(0.0, 8.0) * bool(number), self._submit)
-        cluster.run(rng.uniform(0.0, 3.0))
+        cluster.run(rng.uniform(0.0, BREAKS_WITHIN_S))
         self._broken_at = cluster.now
         self._break()
         while cluster.now < self._broken_at + _END_S and not self._is_over(run_count):
             cluster.run(1.0)
+            cluster.nodes[self._victim].report_store_waits()
             self._is_named |= self._names_victim()
         require(self._is_over(run_count), f"{self._fault}: the runs have not ended after {_END_S:g} s")
-        for run in cluster.accepted:
+        for run in self._runs:
             record = cluster.record(run)
             require(record.state is State.COMPLETED, f"{self._fault}: a run is {record.state.value}: {record.reason}")
         self._check_starts()
@@ -76,7 +83,7 @@ class BrokenHost:
         return self._cluster.world.executions
 
     def _is_over(self, run_count: int) -> bool:
-        return len(self._cluster.accepted) == run_count and self._cluster.run_until_final(0.0)
+        return len(self._runs) == run_count and self._cluster.run_until_final(0.0)
 
     def _submit(self) -> None:
         """A map with a task after it, a long task, and a sub-dag. Only errors of the user's code need retries."""
@@ -93,7 +100,7 @@ class BrokenHost:
             define("main", tasks, [("list", "load"), ("load", "merge")], options),
             define("sub", {"s": Program(0.1)}, [], options, autostart=False),
         ]
-        self._cluster.submit(workflow("study", dags), dags)
+        self._runs.append(self._cluster.submit(workflow("study", dags), dags))
 
     def _break(self) -> None:
         cluster, fault = self._cluster, self._fault
@@ -128,7 +135,8 @@ class BrokenHost:
         """The results on a host that is cut off are lost, and with them the work that is made of them."""
         by_task: dict[tuple[str, int], list[Execution]] = {}
         for each in self._executions:
-            by_task.setdefault(each.attempt[:2], []).append(each)
+            if not each.has_planned_failure:
+                by_task.setdefault(each.attempt[:2], []).append(each)
         is_cut_off = self._fault in (*_UNREACHED, "no-store")
         touched = {each.attempt.run: None for each in self._executions if each.node == self._victim and is_cut_off}
         for (run, _), executions in by_task.items():
@@ -144,7 +152,8 @@ class BrokenHost:
         for each in sorted(useful, key=lambda each: each.started_at):
             waited_s = each.started_at - max(busy_until, self._broken_at)
             require(waited_s <= STANDSTILL_S, f"{self._fault}: nothing has moved for {waited_s:.1f} s before {each}")
-            busy_until = max(busy_until, each.ended_at or each.started_at)
+            worked_until = None if each.is_caller else each.ended_at  # A caller mostly waits.
+            busy_until = max(busy_until, worked_until or each.started_at)
 
     def _check_owners(self) -> None:
         noticed_at = self._broken_at + (0.0 if self._fault == "deaf-newcomer" else _NOTICE_S)

@@ -15,6 +15,8 @@
 11. Results that a retry has reused are not computed again, and all other checks apply to the rest.
 12. After the end of all runs the mesh is quiet: no node manages, stores or sends anything that belongs to runs.
 13. No node keeps a large value of a run that has ended, even if the message to remove it was lost.
+
+For dag runs with calls and waits, `call_checks.py` replaces 4 to 7.
 """
 
 import math
@@ -25,6 +27,7 @@ from dataclasses import dataclass, replace
 from meshflow.ids import NodeId, RunId, dag_run_id, workflow_of
 from meshflow.protocol.events import RunClaimed
 from meshflow.protocol.graph import DagDefinition, Edge
+from meshflow.protocol.inbox import inbox_of
 from meshflow.protocol.member import Status
 from meshflow.protocol.messages import MembershipMessage
 from meshflow.protocol.records import (
@@ -40,6 +43,8 @@ from meshflow.protocol.records import (
     Value,
 )
 from meshflow.protocol.requests import ListRuns, ReadLog
+from meshflow.testing.sim.call_checks import check_calls
+from meshflow.testing.sim.call_scripts import CALLING_DAG
 from meshflow.testing.sim.cluster import WALL_OFFSET_S, Cluster
 from meshflow.testing.sim.dagchecks import DagHistory, check_dag
 from meshflow.testing.sim.expected import program_of
@@ -157,13 +162,17 @@ def _check_workflow(cluster: Cluster, run: RunId, executions: dict[RunId, list[E
     histories = {entry.name: _history(cluster, run, entry, executions) for entry in started}
     ended_at = {name: history.batches[-1].at - WALL_OFFSET_S for name, history in histories.items()}
     for history in histories.values():
+        is_cut_short = history.state in (State.STOPPED, State.CANCELLED)
+        require(not is_cut_short or state is not State.COMPLETED, f"{history.run} was stopped in a run that was not")
+        if history.definition.spec.name == CALLING_DAG:
+            if check_calls(history, log_of(cluster, inbox_of(run))):
+                causes[State.FAILED] = None
+            continue
         ends = check_dag(history)
         causes |= dict.fromkeys(end.state for end in ends.values() if end.state in (State.FAILED, State.ABORTED))
         if state is State.COMPLETED:
             _check_requests(history, ends, started)
         _check_joins(history, ends, ended_at)
-        is_cut_short = history.state in (State.STOPPED, State.CANCELLED)
-        require(not is_cut_short or state is not State.COMPLETED, f"{history.run} was stopped in a run that was not")
         if any(("stop_workflow", "") in program_of(history.definition, task).signals for task in ends):
             causes[State.ABORTED] = None
     require(state is State.COMPLETED or state in causes, f"run {run} is {state.value} without a cause")
@@ -174,7 +183,10 @@ def _history(cluster: Cluster, run: RunId, started: DagStarted, executions: dict
     batches = log_of(cluster, dag_run)
     state = _check_end(cluster, dag_run, batches)
     definition = cluster.definition(run, started.dag)
-    dag = expand(definition, (entry for batch in batches for entry in batch.entries), cluster.world.content)
+    if started.dag == CALLING_DAG:
+        dag = Expanded(definition, {}, {})
+    else:
+        dag = expand(definition, (entry for batch in batches for entry in batch.entries), cluster.world.content)
     past: list[Execution] = []
     retried = cluster.retries.get(run)
     while retried is not None:

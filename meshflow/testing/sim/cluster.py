@@ -158,7 +158,7 @@ class Cluster:
         record = replace(self._new_record(spec), user=user)
         self._create(replace(record, start_at=None if in_s is None else record.created_at + in_s), dags, spec)
         self.accepted.append(record.run)
-        self._hint(record.run)
+        self.hint(record.run)
         return record.run
 
     def submit_via_node(
@@ -174,7 +174,7 @@ class Cluster:
             if self.world.store.perform([LoadRun(record.run)]) != [None]:
                 del self.submitting[record.run]
                 self.accepted.append(record.run)
-                self._hint(record.run)
+                self.hint(record.run)
                 then(record.run)
                 return
             if alive := self.alive():
@@ -212,16 +212,17 @@ class Cluster:
             self.world.store.perform([PutBlob(new, f"dag/{dag}", wire.encode(repaired))])
         self.retries[new] = run
         self.accepted.append(new)
-        self._hint(new)
+        self.hint(new)
         return new
 
     def ask_stop(self, run: RunId, stop: Stop) -> None:
         """Ask a run to end early, as the client does."""
         self.world.store.perform([AskStop(run, stop, "the user asked for it")])
         self.stops[run] = stop
-        self._hint(run)
+        self.hint(run)
 
-    def _hint(self, run: RunId) -> None:
+    def hint(self, run: RunId) -> None:
+        """Tell any node that the store has news for a run."""
         alive = self.alive()
         if alive:
             self.world.send(_CLIENT, self.rng.choice(alive), RunOpen(run))

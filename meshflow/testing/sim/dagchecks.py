@@ -47,6 +47,14 @@ class DagHistory:
         """The log of the dag run."""
         return [entry for batch in self.batches for entry in expand_packs(batch.entries)]
 
+    def is_ending_before(self, end: TaskEnded) -> bool:
+        """Whether the run was asked to stop, or a task of its definition had ended it, before this entry."""
+        entries = self.entries()
+        earlier = entries[: entries.index(end)]
+        ends = [each for each in earlier if isinstance(each, TaskEnded) and each.task < len(self.definition.spec.tasks)]
+        has_failed = any(each.state in (State.FAILED, State.ABORTED) and not each.retry for each in ends)
+        return has_failed or any(isinstance(each, StopAsked) for each in earlier)
+
     def name(self, task: int) -> str:
         """The name of a task."""
         return self.definition.spec.tasks[task].name
@@ -65,7 +73,7 @@ def check_dag(history: DagHistory) -> dict[int, TaskEnded]:
         Violation: an invariant does not hold.
     """
     ends = _check_order(history)
-    _check_attempts(history)
+    check_attempts(history)
     _check_results(history, ends)
     for task, end in ends.items():
         _check_executions(history, task, end)
@@ -102,7 +110,7 @@ def _check_order(history: DagHistory) -> dict[int, TaskEnded]:
     return ends
 
 
-def _check_attempts(history: DagHistory) -> None:
+def check_attempts(history: DagHistory) -> None:
     """Each attempt that ended was the current one. So the owner has not accepted an outdated report."""
     under_way: dict[int, TaskStarted] = {}
     reused = history.reused()
@@ -167,13 +175,10 @@ def _check_causes(history: DagHistory, ends: dict[int, TaskEnded]) -> None:
     require(has_aborted, f"{history.run} is aborted, but no task has done so")
     has_failed = history.state is not State.FAILED or bool(of[State.FAILED])
     require(has_failed, f"{history.run} has failed, but no task has")
-    is_ending = False
     for entry in history.entries():
         if isinstance(entry, TaskEnded) and entry.state is State.FAILED and not entry.retry:
             text = f"{history.run}: {history.name(entry.task)!r} has failed without a cause: {entry.reason}"
-            require(_may_fail(history, entry, is_ending), text)
-        is_ending |= isinstance(entry, StopAsked)
-        is_ending |= isinstance(entry, TaskEnded) and entry.state in (State.FAILED, State.ABORTED) and not entry.retry
+            require(_may_fail(history, entry, history.is_ending_before(entry)), text)
 
 
 def _may_fail(history: DagHistory, end: TaskEnded, is_ending: bool) -> bool:

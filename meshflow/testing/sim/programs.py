@@ -10,8 +10,11 @@ from dataclasses import dataclass, fields, replace
 from typing import TypedDict
 
 from meshflow.protocol.graph import DagDefinition, DagSpec, Edge, TaskSpec, WorkflowSpec
-from meshflow.protocol.jobs import DagJob
+from meshflow.protocol.jobs import SingleJob
 from meshflow.protocol.records import State
+
+_ALWAYS_ENCODED_COUNT = 8
+"""The fields of a program before `peak_bytes`."""
 
 
 class Options(TypedDict, total=False):
@@ -32,6 +35,8 @@ class Options(TypedDict, total=False):
     needs: str
     row_count: int
     resumes: int
+    wait_name: str
+    wait_s: float
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,12 +60,22 @@ class Program:
     is_large: bool = False
     has_large_rows: bool = False
     peak_bytes: int = 0
+    call_depth: int = 0
+    """How deep its calls may be nested; 0: it calls no tasks."""
+    script_seed: int = 0
+    """Determines its calls (`call_scripts.py`)."""
+    calls_at_most_once: bool = False
+    """Whether some calls below it have `at_most_once`."""
+    argument: str = ""
+    """What its caller has passed. The result depends on it."""
+    is_wait: bool = False
+    """Whether it is a `wait_for`, whose result depends on the sent value."""
 
     def encode(self) -> bytes:
         """The program in place of pickled code."""
         values = [getattr(self, each.name) for each in fields(self)]
-        if not self.peak_bytes:
-            values.pop()  # So the digests of seeds do not depend on a field that they do not use.
+        while len(values) > _ALWAYS_ENCODED_COUNT and not values[-1]:
+            values.pop()  # So the digests of seeds do not depend on fields that they do not use.
         return json.dumps(values, default=lambda state: state.value).encode()
 
     @staticmethod
@@ -76,7 +91,7 @@ class Program:
         if self.rows is None:
             return self
         if is_split:
-            return Program(self.duration_s, rows=self.rows, has_large_rows=self.has_large_rows)
+            return Program(self.duration_s, rows=self.rows, has_large_rows=self.has_large_rows, argument=self.argument)
         return replace(self, rows=None)
 
     def split(self, result: bytes) -> tuple[bytes, ...] | None:
@@ -89,10 +104,11 @@ def result_of(name: str, inputs: list[bytes]) -> bytes:
     return hashlib.blake2b(b"\x00".join([name.encode(), *inputs]), digest_size=8).digest()
 
 
-def result_of_job(job: DagJob, blobs: Mapping[str, bytes]) -> bytes:
+def result_of_job(job: SingleJob, blobs: Mapping[str, bytes]) -> bytes:
     """The required result of the job's task. `blobs` are the large values among its inputs."""
     values = [item.value for item in job.inputs if not item.count]
-    return result_of(job.name, [blobs[value.blob] if value.blob else value.inline for value in values])
+    name = job.name if job.called is None else job.called.name
+    return result_of(name, [blobs[value.blob] if value.blob else value.inline for value in values])
 
 
 def define(
@@ -132,11 +148,18 @@ def workflow(name: str, dags: list[DagDefinition], *, clear_data_store: bool = T
 
 
 def without_failures(definition: DagDefinition) -> DagDefinition:
-    """The dag with programs that neither fail nor abort the workflow."""
+    """The dag with programs that neither fail nor abort the workflow, and with waits that do not time out."""
     codes = {digest: _without_failures(Program.decode(code)).encode() for digest, code in definition.payloads.items()}
-    tasks = tuple(task._replace(payload=_digest(codes[task.payload])) for task in definition.spec.tasks)
+    tasks = tuple(
+        _without_timeout(task)._replace(payload=_digest(codes[task.payload])) for task in definition.spec.tasks
+    )
     payloads = {_digest(code): code for code in codes.values()}
     return DagDefinition(replace(definition.spec, tasks=tasks), payloads)
+
+
+def _without_timeout(task: TaskSpec) -> TaskSpec:
+    """The wait gets another name, so that no wait with a timeout takes its value."""
+    return task if task.wait_s is None else task._replace(wait_name=f"awaited {task.wait_name}", wait_s=None)
 
 
 def _without_failures(program: Program) -> Program:

@@ -52,6 +52,10 @@ def _counts(cluster: Cluster) -> Iterator[tuple[str, int]]:
     events = [event for _, _, event in world.events]
     yield "task executions", len(world.executions)
     yield "of these were killed with their node", sum(execution.state is None for execution in world.executions)
+    yield "were callers of tasks", sum(execution.is_caller for execution in world.executions)
+    waits = [execution.wait for execution in world.executions if execution.wait]
+    yield "were waits that got a value", sum(wait.value is not None for wait in waits)
+    yield "were waits that timed out", sum(wait.value is None for wait in waits)
     yield "attempts were lost and their jobs queued again", sum(isinstance(event, JobRequeued) for event in events)
     yield "stale results were discarded", sum(isinstance(event, ResultDiscarded) for event in events)
     yield "runs were taken over", sum(isinstance(event, RunClaimed) and event.is_takeover for event in events)

@@ -7,14 +7,17 @@ import random
 from dataclasses import dataclass, fields
 from functools import partial
 
+from meshflow.ids import RunId
 from meshflow.protocol.records import State
 from meshflow.store.base import Store
-from meshflow.testing.sim.broken_host import FAULTS, BrokenHost
+from meshflow.testing.sim.broken_host import BLOCKING_FAULTS, BREAKS_WITHIN_S, FAULTS, BrokenHost
+from meshflow.testing.sim.call_scripts import calling_workflow
 from meshflow.testing.sim.checks import are_views_equal, check_all, check_quiet, check_shelves, check_views
 from meshflow.testing.sim.cluster import Cluster
 from meshflow.testing.sim.faults import FAULT_PROFILES, Faults
-from meshflow.testing.sim.sequences import SEQUENCE, FaultSequence, random_steps
-from meshflow.testing.sim.workloads import CAPACITY, submit_random
+from meshflow.testing.sim.sender import Sender
+from meshflow.testing.sim.sequences import SEQUENCE, FaultSequence, beginnings_s, random_steps
+from meshflow.testing.sim.workloads import CAPACITY, stop_sometimes, submit_random
 
 TROUBLES = (*FAULT_PROFILES, *FAULTS, SEQUENCE)
 """Many faults that come and go, one of a host that stays, or single faults that follow each other."""
@@ -48,6 +51,8 @@ class Scenario:
     """Whether most tasks are mapped over the results of others."""
     needs: bool = False
     """Whether most tasks need several cpus, memory, devices or a named resource."""
+    callers: int = 2
+    """The number of further workflows, whose tasks call tasks and wait for sent values."""
 
     @property
     def command(self) -> str:
@@ -74,6 +79,8 @@ class Simulation:
         self.views_s = 0.0
         """The seconds from the end of the faults until all views were equal, too."""
         self._rng = random.Random(scenario.seed)
+        self._calls_rng = random.Random(f"calls {scenario.seed}")
+        self._calling_runs: list[RunId] = []
         self.faults = Faults(self.cluster, FAULT_PROFILES.get(scenario.trouble, FAULT_PROFILES["none"]), self._rng)
 
     def run(self) -> None:
@@ -94,25 +101,48 @@ class Simulation:
             self.cluster.add_node()
         self.cluster.run(_JOINED_S)
         if scenario.trouble in FAULTS:
+            self._schedule_callers(0.0, BREAKS_WITHIN_S)
             BrokenHost(self.cluster, scenario.trouble, self._rng).run(scenario.runs)
             self.faults.heal()
             return
         if scenario.trouble == SEQUENCE:
             is_embedded = scenario.seed % 2 == 1
             steps = random_steps(self._rng, len(self.cluster.nodes), is_embedded=is_embedded)
+            for begins_in_s in beginnings_s(steps):
+                self._schedule_callers(begins_in_s - 1.0, begins_in_s)
             FaultSequence(self.cluster, self.faults.note, is_embedded=is_embedded).run(steps, scenario.runs)
             self.faults.heal()
             return
         within_s = self.faults.profile.seconds
         kinds = {"has_streams": scenario.streams, "has_needs": scenario.needs}
         submit_random(self.cluster, self._rng, scenario.runs, scenario.tasks, within_s, **kinds)
+        self._schedule_callers(0.0, within_s)
         self.faults.run()
+
+    def _schedule_callers(self, earliest_s: float, latest_s: float) -> None:
+        for _ in range(self.scenario.callers):
+            self.cluster.world.clock.after(self._calls_rng.uniform(earliest_s, latest_s), self._submit_caller)
+
+    def _submit_caller(self) -> None:
+        has_at_most_once = self.scenario.trouble not in BLOCKING_FAULTS
+        workflow = calling_workflow(self._calls_rng, len(self._calling_runs), has_at_most_once=has_at_most_once)
+        run = self.cluster.submit(*workflow)
+        self._calling_runs.append(run)
+        Sender(self.cluster, run, self._calls_rng).start()
+        stop_sometimes(self.cluster, self._calls_rng, run)
+
+    def _retry_run(self, run: RunId) -> None:
+        retry = self.cluster.retry(run)
+        if run in self._calling_runs:
+            Sender(self.cluster, retry, self._calls_rng).start()
 
     def _retry(self) -> None:
         """Retry each run that did not complete, at random times during further faults."""
         cluster = self.cluster
         for run in [run for run in cluster.accepted if cluster.record(run).state is not State.COMPLETED]:
-            cluster.world.clock.after(self._rng.uniform(0.0, self.faults.profile.seconds), partial(cluster.retry, run))
+            cluster.world.clock.after(
+                self._rng.uniform(0.0, self.faults.profile.seconds), partial(self._retry_run, run)
+            )
         self.faults = Faults(cluster, self.faults.profile, self._rng)
         self.faults.run()
 

@@ -11,8 +11,9 @@ import math
 import random
 from collections.abc import Callable
 from dataclasses import dataclass
+from itertools import accumulate
 
-from meshflow.ids import NodeId
+from meshflow.ids import NodeId, RunId
 from meshflow.protocol.records import State
 from meshflow.testing.sim.cluster import Cluster
 from meshflow.testing.sim.programs import Program, define, workflow
@@ -32,6 +33,7 @@ _STEP_COUNT = 4
 _LOSS_LAG_S = 0.6
 """TCP turns lost packets into delay: here up to two retransmissions."""
 _POLL_S = 0.1
+_LEAD_S = 2.0
 _END_S = 240.0
 
 
@@ -59,6 +61,11 @@ def random_steps(rng: random.Random, host_count: int, *, is_embedded: bool) -> l
     return steps
 
 
+def beginnings_s(steps: list[Step]) -> list[float]:
+    """About how long after the start of `FaultSequence.run` each fault begins."""
+    return [*accumulate((step.duration_s + step.gap_s for step in steps[:-1]), initial=_LEAD_S)]
+
+
 class FaultSequence:
     """Applies faults to a cluster. `is_embedded`: the first host has the store, and the others borrow it over the
     network. `note` gets a line for each fault."""
@@ -74,6 +81,7 @@ class FaultSequence:
         self._cluster, self._note, self._is_embedded = cluster, note, is_embedded
         self._nodes = cluster.alive()
         """The current node of each host."""
+        self._runs: list[RunId] = []
         self._unhealthy: list[tuple[NodeId, float, float]] = []
         """(node, from, until)."""
         cluster.world.tcp = Tcp(cluster.network, cluster.world.clock.after, stall_s)
@@ -87,7 +95,7 @@ class FaultSequence:
             Violation: one is broken.
         """
         cluster = self._cluster
-        self._work(2.0, run_count)
+        self._work(_LEAD_S, run_count)
         for step in steps:
             node, began_at = self._nodes[step.host], cluster.now
             self._break(step)
@@ -99,14 +107,14 @@ class FaultSequence:
             self._work(step.gap_s, run_count)
         cluster.store_faults.heal()
         require(cluster.run_until_final(_END_S), f"the runs have not ended {_END_S:g} s after the faults")
-        for record in map(cluster.record, cluster.accepted):
+        for record in map(cluster.record, self._runs):
             require(record.state is State.COMPLETED, f"a run is {record.state.value}: {record.reason}")
         self._check_starts()
 
     def _work(self, seconds: float, run_count: int) -> None:
         cluster, until = self._cluster, self._cluster.now + seconds
         while cluster.now < until:
-            if sum(not cluster.record(run).state.is_final for run in cluster.accepted) < run_count:
+            if sum(not cluster.record(run).state.is_final for run in self._runs) < run_count:
                 self._submit()
             if self._is_embedded:
                 cluster.store_faults.cut_off = {node: None for node in self._nodes[1:] if not self._reaches_store(node)}
@@ -116,7 +124,7 @@ class FaultSequence:
         """Results are small, so that none is lost with a host."""
         tasks = {"long": Program(self._cluster.rng.uniform(15.0, 40.0)), "first": Program(1.0), "second": Program(2.0)}
         dags = [define("main", tasks, [("first", "second")])]
-        self._cluster.submit(workflow("study", dags), dags)
+        self._runs.append(self._cluster.submit(workflow("study", dags), dags))
 
     def _borrow_store(self, node: NodeId) -> None:
         if self._is_embedded:
@@ -168,7 +176,7 @@ class FaultSequence:
         for again in self._cluster.world.executions:
             earlier = by_task.setdefault(again.attempt[:2], [])
             is_coming_back = not self._is_healthy(again.node, again.started_at, again.started_at)
-            for first in earlier:
+            for first in [each for each in earlier if not each.has_planned_failure]:
                 is_late_job = is_coming_back and again.attempt.attempt < first.attempt.attempt
                 require(
                     is_late_job or not self._is_healthy(first.node, first.started_at, again.started_at),

@@ -31,6 +31,7 @@ from meshflow.protocol.effects import (
     Start,
 )
 from meshflow.protocol.events import Event, MemberJoined
+from meshflow.protocol.member import NO_STORE
 from meshflow.protocol.messages import Message
 from meshflow.testing.sim.commits import Commits, StoreFaults
 from meshflow.testing.sim.shelves import Shelf
@@ -101,6 +102,12 @@ class Shell:
             self._flush()
 
         self.life.do(act)
+
+    def report_store_waits(self) -> None:
+        """If the store does not answer, tell the core which attempts wait for it, as the real loop does."""
+        if self.core.membership.me.ailment == NO_STORE:
+            self.core.set_stuck(dict.fromkeys(self._tasks.transferring, NO_STORE))
+            self._flush()
 
     def kill(self) -> None:
         """End the node and its tasks."""

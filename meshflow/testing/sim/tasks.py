@@ -6,12 +6,15 @@ Processes continue while their node is paused, as real ones do. Their messages w
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
+from typing import cast
 
 from meshflow.core.node import Node
 from meshflow.core.worker.worker import STUCK_S
 from meshflow.ids import workflow_of
+from meshflow.protocol import wire
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.effects import AnswerTask
+from meshflow.protocol.inbox import WAIT_WORD, ValueWait
 from meshflow.protocol.jobs import ChainJob, InstanceJob, Job, PackJob, SingleJob, TaskJob
 from meshflow.protocol.keys import Part, part_key, value_key
 from meshflow.protocol.member import NO_DISK
@@ -32,8 +35,10 @@ from meshflow.protocol.resources import (
     period_of,
     total_of,
 )
+from meshflow.protocol.structs import msgspec
+from meshflow.testing.sim.caller import Requests, RunStopping, ScriptedCaller
 from meshflow.testing.sim.commits import Commits
-from meshflow.testing.sim.programs import Program, result_of_job
+from meshflow.testing.sim.programs import Program, result_of, result_of_job
 from meshflow.testing.sim.shelves import LARGE_BYTES, Shelf
 from meshflow.testing.sim.violation import require
 from meshflow.testing.sim.world import Execution, Lifecycle, World
@@ -75,6 +80,24 @@ class _Process:
     """The number of signals that it has sent."""
     started: list[str] = field(default_factory=list)
     """The dag runs that it has started."""
+    calls: Requests[None] | None = None
+    """The rest of its script, once it has begun to call tasks."""
+
+    def read_arguments(self) -> None:
+        """Let the result depend on the argument of a call, and on the value of a wait. A timeout fails the task."""
+        execution = self.execution
+        if self.program.argument:
+            execution.result = result_of(self.program.argument, [execution.result])
+        if not self.program.is_wait:
+            return
+        for word in self.job.forced:
+            if word.startswith(WAIT_WORD):
+                execution.wait = msgspec.json.decode(word.removeprefix(WAIT_WORD), type=ValueWait)
+        require(execution.wait is not None and execution.wait.is_over, f"{execution} has started during its wait")
+        if execution.wait is None or execution.wait.value is None:
+            self.program = replace(self.program, state=State.FAILED)
+        else:
+            execution.result = result_of(execution.wait.value.text, [execution.result])
 
     @property
     def action(self) -> str:
@@ -127,12 +150,19 @@ class Tasks:
         """Jobs with their code and their large inputs."""
         self._fetching: dict[Attempt, None] = {}
         """Jobs whose large inputs are on their way."""
+        self._saving: dict[Attempt, None] = {}
+        """Attempts whose large results are on their way to the store."""
         self._stuck: dict[Attempt, str] = {}
         self._chains: dict[Attempt, _Chain] = {}
         """The chains by their running attempt, or by the first one that will run."""
 
     def __len__(self) -> int:
         return len(self._processes) + len(self._waiting) + len(self._fetching)
+
+    @property
+    def transferring(self) -> list[Attempt]:
+        """The attempts that wait for the transfer of a large value."""
+        return [*self._fetching, *self._saving]
 
     def resize(self, slots: int) -> None:
         """Run at most this number of tasks at the same time from now on."""
@@ -218,7 +248,7 @@ class Tasks:
         """Start the next task of a chain, if there is one and the task before has only returned a value."""
         chain, program = self._chains.get(finished.attempt), process.program
         is_plain = finished.state is State.COMPLETED and finished.limit is None and finished.rows is None
-        must_wait = program.signals or (program.is_large and process.job.persist)
+        must_wait = program.signals or program.call_depth or (program.is_large and process.job.persist)
         if chain is None or not chain.remaining or not is_plain or must_wait:
             return False
         del self._chains[finished.attempt]
@@ -258,6 +288,7 @@ class Tasks:
         self._world.executions.append(execution)
         self._world.trace("start", self._core.id, repr(job.attempt))
         self._processes[job.attempt] = process = _Process(job, program, execution)
+        process.read_arguments()
         self._check_room(job)
         is_doomed = self._life.error or self._life.is_hanging
         self._later(
@@ -306,6 +337,9 @@ class Tasks:
         if process is None:
             return
         assert answer.call == process.step, f"{answer} came to a process that has asked {process.step} times"
+        if process.calls is not None:
+            self._later(_ANSWER_S, process, lambda process: self._continue_calls(process, answer))
+            return
         if process.action == "start_dag" and isinstance(answer.result, dict) and answer.result["dag_name"]:
             process.started.append(answer.result["dag_name"])
         if process.action == "join_dags" and not answer.error:
@@ -331,7 +365,14 @@ class Tasks:
         if self._life.is_hanging:
             self._later(STUCK_S, process, self._on_hang)
             return
+        if process.program.call_depth and not self._life.error:
+            process.execution.is_caller = True
+            caller = ScriptedCaller(process.execution, self._world.content)
+            process.calls = caller.run(process.program, lambda: self._must_fail(process))
+            self._continue_calls(process, None)
+            return
         if process.step == len(process.program.signals):
+            process.execution.is_on_broken_host = self._life.error is not None
             self._end(process, self._life.error)
             return
         process.step += 1
@@ -344,6 +385,29 @@ class Tasks:
             return
         self._core.task_signal(attempt, process.step, process.action, process.arguments(), None, now)
         self._flush()
+
+    def _continue_calls(self, process: _Process, answer: AnswerTask | None) -> None:
+        """Send the next request of a caller, or end. `answer` None: this is its first request."""
+        assert process.calls is not None
+        if answer is not None and not isinstance(answer.result, bytes):
+            self._end(process, Outcome(Cause.RAISED, answer.error))
+            return
+        try:
+            action, request = next(process.calls) if answer is None else process.calls.send(cast(bytes, answer.result))
+        except StopIteration:
+            self._end(process, None)
+        except RunStopping:
+            process.program = replace(process.program, state=State.STOPPED, failures=0)
+            self._end(process, None)
+        else:
+            process.step += 1
+            arguments: dict[str, object] = {"request": wire.encode(request)}
+            self._core.task_signal(process.job.attempt, process.step, action, arguments, None, self._world.clock.now)
+            self._flush()
+
+    def _must_fail(self, process: _Process) -> bool:
+        attempt = process.job.attempt
+        return self._world.failures[attempt.run, attempt.task] < process.program.failures
 
     def _on_hang(self, process: _Process) -> None:
         self._stuck[process.job.attempt] = NO_DISK
@@ -373,18 +437,20 @@ class Tasks:
         memory_bytes = amounts_of(process.job.needs).get(MEMORY, 0)
         is_short = not killed and program.peak_bytes > memory_bytes
         killed = Outcome(Cause.OUT_OF_MEMORY, "it ran out of memory") if is_short else killed
-        must_fail = not killed and self._world.failures[task] < program.failures
+        must_fail = not killed and self._must_fail(process)
         self._world.failures[task] += must_fail
         state = State.FAILED if killed or must_fail else program.state
         execution = process.execution
         execution.ended_at, execution.state = now, state
+        execution.has_planned_failure = state is State.FAILED and not killed
         value = Value(execution.result) if state is State.COMPLETED else Value()
         rows = program.split(execution.result) if state is State.COMPLETED else None
         values = None if rows is None else tuple(map(Value, rows))
         times = (execution.started_at, now)
         finished = Finished(attempt, state, value, program.limit, "", *times, values)
         if state is not State.COMPLETED:
-            finished = with_outcome(finished, killed or Outcome(Cause.RAISED, f"it was told to end as {state.value}"))
+            cause = Cause.RUN_STOPPED if execution.is_caller and state is State.STOPPED else Cause.RAISED
+            finished = with_outcome(finished, killed or Outcome(cause, f"it was told to end as {state.value}"))
         if is_short:
             finished = replace(finished, usage=Usage(0.0, int(_PEAK_SHARE * program.peak_bytes)))
         if self._continue_chain(finished, process):
@@ -399,6 +465,8 @@ class Tasks:
             self._core.reported(finished, now)
         else:
             self._report(finished, now)
+        if killed and execution.is_caller:
+            self._flush()  # It may have lent its slot, which the node takes back before it starts another process.
         self._fill()
         self._flush()
 
@@ -431,8 +499,10 @@ class Tasks:
             return
 
         def reply(answers: Sequence[object]) -> None:
+            self._saving.pop(attempt, None)
             value = Value(b"", key, LARGE_BYTES)
             self._core.reported(replace(finished, value=value), self._world.clock.now)
             self._flush()
 
+        self._saving[attempt] = None
         self._commits.ask_for_task([PutBlob(workflow_of(attempt.run), key, data)], reply)

@@ -143,17 +143,19 @@ def submit_random(
     def submit(number: int) -> None:
         workflow = random_workflow(rng, number, max_tasks, **kinds)
         if number % 2:
-            cluster.submit_via_node(*workflow, stop_some)
+            cluster.submit_via_node(*workflow, partial(stop_sometimes, cluster, rng))
         else:
-            stop_some(cluster.submit(*workflow))
-
-    def stop_some(run: RunId) -> None:
-        if rng.random() < 0.1:
-            stop = rng.choice((Stop.STOP, Stop.CANCEL))
-            cluster.world.clock.after(rng.uniform(0.0, 1.0), lambda: cluster.ask_stop(run, stop))
+            stop_sometimes(cluster, rng, cluster.submit(*workflow))
 
     for number in range(count):
         cluster.world.clock.after(rng.uniform(0.0, within_s), partial(submit, number))
+
+
+def stop_sometimes(cluster: Cluster, rng: random.Random, run: RunId) -> None:
+    """Ask one of ten runs to stop within a second."""
+    if rng.random() < 0.1:
+        stop = rng.choice((Stop.STOP, Stop.CANCEL))
+        cluster.world.clock.after(rng.uniform(0.0, 1.0), lambda: cluster.ask_stop(run, stop))
 
 
 def flat(count: int, duration_s: float) -> tuple[WorkflowSpec, list[DagDefinition]]:

@@ -16,6 +16,7 @@ from typing import Protocol
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.events import Event
+from meshflow.protocol.inbox import ValueWait
 from meshflow.protocol.messages import Message
 from meshflow.protocol.outcomes import Outcome
 from meshflow.protocol.records import State, Value
@@ -52,6 +53,15 @@ class Execution:
     """The final state."""
     joined: list[tuple[float, tuple[str, ...]]] = field(default_factory=list)
     """For each `join_dags`, the time of its return, and the dag runs that the task had started by then."""
+    ended_calls: list[str] = field(default_factory=list)
+    """The keys of its calls, in the order in which it has learned of their ends."""
+    wait: ValueWait | None = None
+    """The ended wait in the job of a `wait_for`."""
+    is_caller: bool = False
+    is_on_broken_host: bool = False
+    """Whether it has failed with the error of its host."""
+    has_planned_failure: bool = False
+    """Whether it has failed because its program says so."""
 
 
 class World:
