@@ -14,6 +14,8 @@ from meshflow.testing.chaos.history import (
     Claimed,
     Completed,
     Event,
+    FilesRead,
+    FolderSought,
     Found,
     Healed,
     LoggedEnd,
@@ -26,6 +28,8 @@ from meshflow.testing.chaos.history import (
     Stored,
     Submitted,
     Written,
+    from_line,
+    to_line,
 )
 from meshflow.testing.chaos.plans import Plan
 
@@ -230,6 +234,32 @@ def test_at_most_once_excuse_is_rejected_for_run_without_such_task() -> None:
 def test_an_accepted_run_that_the_store_does_not_have_is_lost() -> None:
     history: list[Event] = [Submitted(0.0, 1, 1, "once", PLAN), Accepted(0.1, 1, RUN)]
     assert Finding.LOST in kinds(history)
+
+
+@pytest.mark.parametrize(
+    ("findings", "damage"),
+    [
+        ([], list),
+        ([Finding.LOST], changed(FilesRead, {"digests": {"out": "other"}})),
+        ([Finding.LOST], changed(FilesRead, {"digests": {}})),
+        ([Finding.LOST], changed(FilesRead, {"digests": {"out": "digest", "more": "digest"}})),
+        ([Finding.LOST], without(FilesRead)),
+        ([Finding.UNPROVED], without(FolderSought)),
+        ([Finding.UNPROVED], changed(FolderSought, {"is_visible": True})),
+        ([Finding.LOST], without(LoggedEnd, task="approval")),
+        ([Finding.DOUBLED], twice(LoggedEnd, task="approval")),
+    ],
+)
+def test_served_files_and_waits_are_checked_in_a_saved_history(findings: list[Finding], damage: Damage) -> None:
+    plan = replace(PLAN, waits=("approval",), files={"out": "digest"})
+    history = [
+        LoggedStart(DAG, 0, "approval", 1),
+        LoggedEnd(DAG, 0, "approval", 1, "completed", True, "worker1"),
+        *changed(Submitted, {"plan": plan})(good()),
+        FolderSought(1.5, RUN, FIRST, "worker1", is_visible=False),
+        FilesRead(RUN, {"out": "digest"}, must_be_served=True),
+    ]
+    assert kinds([from_line(to_line(event)) for event in damage(history)]) == findings
 
 
 def test_refused_run_may_be_missing_from_store() -> None:

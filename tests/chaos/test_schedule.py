@@ -45,7 +45,7 @@ def test_without_cells_there_are_no_rounds() -> None:
 
 
 def test_every_run_plan_refers_only_to_its_own_tasks() -> None:
-    for kind in (*KINDS, "writes"):
+    for kind in (*KINDS, "writes", "calls", "served"):
         plan = plan_of(kind, 5)
         named = [other for others in (*plan.after.values(), *plan.joins.values(), plan.once) for other in others]
         assert set(named) <= set(plan.after), kind

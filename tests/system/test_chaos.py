@@ -24,7 +24,7 @@ pytestmark = pytest.mark.system
 
 PROMISES = ("lost", "doubled", "other")
 
-RUNS_OF_A_ROUND = 8
+RUNS_OF_A_ROUND = 10
 
 SHORT_SEED = 2845
 """One whose four rounds are of four faults and three victims, and whose faults last no longer than they must."""

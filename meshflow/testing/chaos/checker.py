@@ -13,6 +13,7 @@ For every accepted run, and every other run in the store:
 7. With a replicated store, it never stood still for longer than `MAX_PAUSE_S`, and the set became whole again.
 8. While a host half worked, neither it nor its submission stood still for longer than `MAX_HALF_BROKEN_PAUSE_S`, and a
    task that began on another host began again only after it had failed there.
+9. Its files on the submitter's disk have the right bytes, although the hosts of its steps do not see that disk.
 
 A fault without evidence that it was applied proves nothing, so it is also a finding. If an experiment was interrupted,
 missing observations are no findings.
@@ -31,6 +32,8 @@ from meshflow.testing.chaos.history import (
     Claimed,
     Completed,
     Event,
+    FilesRead,
+    FolderSought,
     Found,
     LoggedEnd,
     LoggedRunEnd,
@@ -79,7 +82,7 @@ class Finding(Enum):
     UNREPAIRED = "unrepaired"
     """The mesh or its set of replicas did not become whole again."""
     UNPROVED = "unproved"
-    """There is no proof that a fault was applied."""
+    """There is no proof that a fault was applied, or that a folder was served."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,6 +113,8 @@ class _Run:
     completed: dict[str, list[Completed]] = field(default_factory=lambda: defaultdict(list))
     written: list[Written] = field(default_factory=list)
     stored: list[Stored] = field(default_factory=list)
+    files: list[FilesRead] = field(default_factory=list)
+    sought: list[FolderSought] = field(default_factory=list)
     logs: dict[str, list[Claimed | LoggedStart | LoggedEnd | LoggedRunEnd]] = field(
         default_factory=lambda: defaultdict(list)
     )
@@ -137,6 +142,7 @@ def check(history: Sequence[Event]) -> list[Problem]:
             *_check_order(run),
             *_check_once(run),
             *_check_writes(run),
+            *_check_files(run),
             *_check_restarts(run, broken),
         )
     ]
@@ -167,6 +173,10 @@ def _runs(history: Iterable[Event]) -> list[_Run]:
                 runs[event.run].written.append(event)
             case Stored() if event.run in runs:
                 runs[event.run].stored.append(event)
+            case FilesRead() if event.run in runs:
+                runs[event.run].files.append(event)
+            case FolderSought() if event.run in runs:
+                runs[event.run].sought.append(event)
             case Claimed() | LoggedStart() | LoggedEnd() | LoggedRunEnd():
                 run = runs.get(event.run.partition("/")[0])
                 if run is not None:
@@ -256,12 +266,13 @@ def _check_tasks(run: _Run) -> Iterable[Verdict]:
             continue
         if (entry.task, entry.attempt) not in dispatched:
             yield Finding.ORDER, f"attempt {entry.attempt} of {entry.task} was never handed out, and has a result"
-        if not run.completed[entry.task]:
+        if not run.completed[entry.task] and entry.task not in run.plan.waits:
             yield Finding.ORDER, f"{entry.task} has a recorded result, and never did its work"
     if run.is_completed and (run.is_read or run.logs):
         completed = {entry.task for entry in ends if entry.is_last and entry.state == COMPLETED}
-        missing = [task for task in run.plan.after if task not in completed]
-        more = [task for task in completed if task not in run.plan.after]
+        planned = (*run.plan.after, *run.plan.waits)
+        missing = [task for task in planned if task not in completed]
+        more = [task for task in completed if task not in planned]
         if missing:
             yield Finding.LOST, f"the run is completed without a result of {', '.join(missing)}"
         if more:
@@ -300,6 +311,20 @@ def _check_writes(run: _Run) -> Iterable[Verdict]:
         for value, count in counts.items():
             if count > 1:
                 yield Finding.DOUBLED, f"{value} was written once, and is in the store {count} times"
+
+
+def _check_files(run: _Run) -> Iterable[Verdict]:
+    if not run.plan.files or not run.is_completed:
+        return
+    if run.is_awaited and not run.files:
+        yield Finding.LOST, "nobody has seen its files"
+    was_served = bool(run.sought) and not any(note.is_visible for note in run.sought)
+    for read in run.files:
+        wrong = [name for name in run.plan.files | read.digests if read.digests.get(name) != run.plan.files.get(name)]
+        if wrong:
+            yield Finding.LOST, f"these files are missing, unexpected or have wrong bytes: {', '.join(wrong)}"
+        if read.must_be_served and not was_served:
+            yield Finding.UNPROVED, "nothing shows that its folder was served"
 
 
 def _check_restarts(run: _Run, broken: Mapping[int, Sequence[str]]) -> Iterable[Verdict]:

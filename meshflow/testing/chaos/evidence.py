@@ -1,12 +1,13 @@
 """Collects the events that were not recorded during a round: the logs of runs, their observed states, the tasks'
 notes."""
 
+import hashlib
 import time
 from collections.abc import Iterator
 from pathlib import Path
 
 from meshflow.core.run.packs import expand_packs
-from meshflow.ids import NodeId, RunId, dag_run_id
+from meshflow.ids import NodeId, RunId, dag_run_id, dag_run_name
 from meshflow.protocol import records, wire
 from meshflow.protocol.graph import DagDefinition, instance_name
 from meshflow.protocol.requests import GetBlob, GetField, ListNodes, ListRuns, LoadRun, ReadLog
@@ -15,6 +16,7 @@ from meshflow.testing.chaos.history import (
     Claimed,
     Completed,
     Event,
+    FolderSought,
     LoggedEnd,
     LoggedRunEnd,
     LoggedStart,
@@ -26,7 +28,7 @@ from meshflow.testing.chaos.history import (
 from meshflow.testing.chaos.plans import WRITTEN
 from meshflow.testing.chaos.steps import read_notes
 
-_NOTES: dict[str, type[Started | Completed | Written]] = {"start": Started, "complete": Completed, "write": Written}
+_NOTES: dict[str, type[Event]] = {"start": Started, "complete": Completed, "write": Written, "folder": FolderSought}
 
 
 def logs_of(store: Store, run: RunId) -> list[Event]:
@@ -72,6 +74,8 @@ def _events(run: RunId, batches: list[records.Batch], names: dict[NodeId, str], 
             match entry:
                 case records.Claimed():
                     yield Claimed(run, batch.seq, entry.epoch, names.get(entry.node, entry.node))
+                case records.TaskCalled():
+                    tasks += [f"{dag_run_name(run)}/{name}" for name in entry.names]
                 case records.TaskStarted():
                     yield LoggedStart(run, batch.seq, tasks[entry.task], entry.attempt)
                 case records.TaskEnded():
@@ -100,6 +104,11 @@ def stored(store: Store, run: RunId) -> Stored:
     return Stored(at, run, tuple(field[1]) if isinstance(field, tuple) and field[0] else ())
 
 
+def digests(folder: Path) -> dict[str, str]:
+    """`{name: SHA-256}` of the files in a folder, without hidden ones, such as the drafts of a killed server."""
+    return {path.name: hashlib.sha256(path.read_bytes()).hexdigest() for path in folder.glob("[!.]*")}
+
+
 def marks(store: Store) -> dict[int, RunId]:
     """`{mark: run}` of all runs in the store."""
     (found,) = store.perform([ListRuns(workflows_only=True)])
@@ -107,7 +116,7 @@ def marks(store: Store) -> dict[int, RunId]:
     return {int(record.arguments["mark"]): record.run for record in found}
 
 
-def notes(folder: Path) -> Iterator[Started | Completed | Written]:
+def notes(folder: Path) -> Iterator[Event]:
     """The notes of the tasks, in the order of their writing."""
     for note in read_notes(folder):
         yield _NOTES[note.pop("kind")](**note)

@@ -1,9 +1,10 @@
 """A chaos experiment in rounds: it submits runs, applies a fault while they run, and waits until all have ended.
 
-The hosts: one has the store and one submits runs, and both do nothing else; two manage runs, and two run tasks. So the
+The hosts: one has the store and one submits runs and serves their folder; two manage runs, and two run tasks. So the
 effect of a fault is always known.
 """
 
+import shutil
 import time
 import traceback
 from collections import Counter, deque
@@ -28,6 +29,7 @@ from meshflow.testing.chaos.history import (
     BrokenOff,
     Completed,
     Event,
+    FilesRead,
     Found,
     Healed,
     Proved,
@@ -36,7 +38,7 @@ from meshflow.testing.chaos.history import (
     write,
 )
 from meshflow.testing.chaos.hosts import DISK_BYTES, Host, Hosts
-from meshflow.testing.chaos.plans import plan_of
+from meshflow.testing.chaos.plans import CALLS, PROJECT, SERVED, plan_of, raw_content
 from meshflow.testing.chaos.schedule import Fault, Round, Victim
 from meshflow.testing.chaos.steps import with_retries
 from meshflow.testing.chaos.submitter import Submitter
@@ -155,7 +157,7 @@ class Experiment:
         return f"round {round_.number}: {line}"
 
     def _play(self, round_: Round) -> str:
-        self._submit(round_, round_.before)
+        self._submit(round_, (CALLS, SERVED, *round_.before))
         time.sleep(round_.lead_s)
         victims = self._victims(round_)
         fault = self._apply(round_, victims)
@@ -203,9 +205,15 @@ class Experiment:
         for kind in kinds:
             self._mark += 1
             seed = (round_.choice + self._mark) % _SEEDS
+            if kind == SERVED:
+                self._folder_of(self._mark).mkdir(parents=True)
+                (self._folder_of(self._mark) / "raw").write_bytes(raw_content(seed))
             at = time.monotonic()
             self._history.append(Submitted(at, self._mark, round_.number, kind, plan_of(kind, seed)))
             self._submitter.submit(self._mark, kind, seed)
+
+    def _folder_of(self, mark: int) -> Path:
+        return self._hosts.all[SUBMITTER].host.home / PROJECT / str(mark)
 
     def _victims(self, round_: Round) -> list[Host]:
         hosts = self._hosts.all
@@ -281,6 +289,10 @@ class Experiment:
             self._history.append(Found(mark, run))
             self._history.append(with_retries(partial(evidence.observe, self._store, run, "file")))
             self._history.append(with_retries(partial(evidence.observe, self._mesh, run, "mesh"), _TRANSIENT_ERRORS))
+            folder = self._folder_of(mark)
+            if folder.exists():
+                self._history.append(FilesRead(run, evidence.digests(folder), self._hosts.in_sandbox))
+                shutil.rmtree(folder)
         self._unread_rounds.append(tuple(found.values()))
         if len(self._unread_rounds) > _LOG_DELAY_ROUNDS:
             self._read_logs()

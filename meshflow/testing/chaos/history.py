@@ -132,6 +132,26 @@ class Stored(Event):
     values: tuple[str, ...]
 
 
+class FolderSought(Event):
+    """A step has looked for the submitter's home folder on its own host, according to its own note."""
+
+    at: float
+    run: str
+    task: str
+    node: str
+    is_visible: bool
+
+
+class FilesRead(Event):
+    """The files of a run were read from the disk of the submitter."""
+
+    run: str
+    digests: dict[str, str]
+    """`{name: SHA-256}`."""
+    must_be_served: bool
+    """Whether the hosts have separate disks."""
+
+
 class Ended(Event):
     """The store shows the end of a run for the first time. It is watched only on three hosts."""
 
@@ -224,6 +244,8 @@ _KINDS: dict[str, type[Event]] = {
     "complete": Completed,
     "write": Written,
     "stored": Stored,
+    "folder": FolderSought,
+    "files": FilesRead,
     "end": Ended,
     "observe": Observed,
     "fault": Applied,
@@ -252,7 +274,8 @@ def from_line(line: str) -> Event:
     if kind is Submitted:
         plan = content["plan"]
         orders = {name: {task: tuple(others) for task, others in plan[name].items()} for name in ("after", "joins")}
-        content["plan"] = Plan(plan["answer"], orders["after"], orders["joins"], tuple(plan["once"]))
+        lists = {name: tuple(value) for name, value in plan.items() if isinstance(value, list)}
+        content["plan"] = Plan(**(plan | orders | lists))
     content |= {name: tuple(value) for name, value in content.items() if isinstance(value, list)}
     return kind(**content)
 

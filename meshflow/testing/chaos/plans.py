@@ -24,6 +24,14 @@ WRITTEN = "written"
 LARGE_BYTES = 10 * 1000 * 1000
 FAILURE_COUNT = 2
 """The number of failures of the task in `retries` before it works."""
+CALLS = "calls"
+APPROVAL = "approval"
+"""The name of the values for which a run of `calls` waits. The amount of each is the seed."""
+APPROVAL_COUNT = 2
+SERVED = "served"
+PROJECT = "project"
+"""The volume of `served`, in the home folder of the submitter. Each run has a subfolder, named by its mark."""
+_RAW_BYTES = 1_500_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +46,10 @@ class Plan:
     """`{task: tasks that must have ended before it ends}`."""
     once: tuple[str, ...] = ()
     """Tasks that may run at most once. If one is lost, the run fails with this reason."""
+    waits: tuple[str, ...] = ()
+    """Further tasks that must complete. They are waits, which write no notes."""
+    files: dict[str, str] = field(default_factory=dict)
+    """`{name: SHA-256}` of the files that the run's folder must have at the end."""
 
 
 def plan_of(kind: str, seed: int) -> Plan:
@@ -48,6 +60,25 @@ def plan_of(kind: str, seed: int) -> Plan:
 def large_content(seed: int) -> bytes:
     """The large payload of a run of the kind `large`."""
     return random.Random(seed).randbytes(LARGE_BYTES)
+
+
+def raw_content(seed: int) -> bytes:
+    """The input file of a run of the kind `served`."""
+    return random.Random(seed).randbytes(_RAW_BYTES)
+
+
+def _calls(seed: int) -> Plan:
+    called = ("main:1/triple", "main:1/triple_2")
+    after: dict[str, tuple[str, ...]] = {"main:1/loop": (), called[0]: (), called[1]: called[:1]}
+    answer = f"{(seed * 3 + seed) * 3 + seed} after 2 approvals"
+    return Plan(answer, after, joins={"main:1/loop": called}, waits=("main:1/approval", "main:1/approval_2"))
+
+
+def _served(seed: int) -> Plan:
+    raw = raw_content(seed)
+    contents = {"raw": raw, "mirrored": raw[::-1], "joined": raw + raw[::-1]}
+    files = {name: hashlib.sha256(content).hexdigest() for name, content in contents.items()}
+    return Plan(files["joined"], {"main:1/mirror": (), "main:1/join": ("main:1/mirror",)}, files=files)
 
 
 def _sums(seed: int) -> Plan:
@@ -114,8 +145,10 @@ _PLANS: dict[str, Callable[[int], Plan]] = {
     "writes": _writes,
     "long": partial(_counts, "work", LONG_COUNT),
     "reads": partial(_counts, "read", READER_COUNT),
+    CALLS: _calls,
+    SERVED: _served,
 }
 """Each kind is a file in `workflows/`."""
 
-KINDS = tuple(kind for kind in _PLANS if kind not in ("writes", "long", "reads"))
-"""The workflows of the mix. The others need three hosts, and a store that is back within seconds."""
+KINDS = tuple(kind for kind in _PLANS if kind not in ("writes", "long", "reads", CALLS, SERVED))
+"""The workflows of the mix. Each experiment adds those of the others that its hosts allow."""

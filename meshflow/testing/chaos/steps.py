@@ -10,7 +10,8 @@ import json
 import os
 import random
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -50,14 +51,26 @@ def noted(step: Step, *, is_short: bool = False, work_s: float = 0.0) -> Step:
     """The same step with a note before and after it, and a pause between them: `work_s`, or else a random one."""
 
     def run(data: MultiTaskData, store: DataStoreDocument, signal: TaskSignal, context: TaskContext) -> None:
-        execution = os.urandom(6).hex()
-        pause_s = work_s or random.uniform(*(_SHORT_S if is_short or random.random() >= _LONG_SHARE else _LONG_S))
-        _note("start", context, execution=execution, work_s=pause_s)
-        time.sleep(pause_s)
-        step(data, store, signal, context)
-        _note("complete", context, execution=execution)
+        with noting(context, is_short=is_short, work_s=work_s):
+            step(data, store, signal, context)
 
     return run
+
+
+@contextmanager
+def noting(context: TaskContext, *, is_short: bool = False, work_s: float = 0.0) -> Iterator[None]:
+    """As `noted`, for a block."""
+    execution = os.urandom(6).hex()
+    pause_s = work_s or random.uniform(*(_SHORT_S if is_short or random.random() >= _LONG_SHARE else _LONG_S))
+    _note("start", context, execution=execution, work_s=pause_s)
+    time.sleep(pause_s)
+    yield
+    _note("complete", context, execution=execution)
+
+
+def note_folder(home: Path, context: TaskContext) -> None:
+    """Note whether this host sees the submitter's home folder, which contains the project."""
+    _note("folder", context, is_visible=home.exists())
 
 
 def note_write(value: str, context: TaskContext) -> None:

@@ -17,6 +17,7 @@ from pathlib import Path
 
 from meshflow.client.client import Client
 from meshflow.errors import MeshflowError
+from meshflow.testing.chaos.approver import approve_forever
 from meshflow.testing.chaos.history import Accepted, Event, Refused
 from meshflow.testing.chaos.hosts import ChaosFailed, Host
 
@@ -112,6 +113,7 @@ class Submitter:
 
 def main() -> None:
     """Submit the runs that stdin lists."""
+    threading.Thread(target=approve_forever, name="approver", daemon=True).start()
     client: Client | None = None
     for line in sys.stdin:
         request = json.loads(line)
