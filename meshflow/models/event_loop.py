@@ -1,7 +1,7 @@
 """The event loop that all `async def` tasks and calls of a process share, so that modules can keep connections.
 
 Invariants:
-1. The loop runs only during such a function, and is never the thread's default loop. So other code may call
+1. The loop runs only during such a function, and only then is it the thread's default loop. So other code may call
    `asyncio.run`, or close the default loop.
 2. The asyncio tasks that libraries have started stay, because connections need them. Those that the user's code has
    started are cancelled. Only after a successful call, those of its helpers stay too: calls may share state.
@@ -14,9 +14,9 @@ import atexit
 import os
 import selectors
 import sys
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from types import CodeType, CoroutineType
 from typing import Any
 
@@ -60,7 +60,8 @@ class SharedLoop:
         self.loop.set_task_factory(self._create_task)
         main = asyncio.Task(coroutine, loop=self.loop)
         try:
-            result = self.loop.run_until_complete(main)
+            with _as_default(self.loop):
+                result = self.loop.run_until_complete(main)
             keeps_helpers = is_call
             return result
         finally:
@@ -125,6 +126,21 @@ class SharedLoop:
             self._cancel(asyncio.all_tasks(self.loop), _EXIT_S)
             self.loop.run_until_complete(self.loop.shutdown_asyncgens())
             self.loop.close()
+
+
+@contextmanager
+def _as_default(loop: asyncio.AbstractEventLoop) -> Iterator[None]:
+    """As `asyncio.run` does, for code that asks the policy. No public function reads the former default loop without
+    creating one."""
+    policy = getattr(asyncio.events, "_event_loop_policy", None)
+    state = getattr(getattr(policy, "_local", None), "__dict__", {})
+    before = dict(state)
+    state["_loop"] = loop
+    try:
+        yield
+    finally:
+        state.clear()
+        state.update(before)
 
 
 def _closes_generator(task: "asyncio.Task[Any]") -> bool:

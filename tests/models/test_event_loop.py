@@ -104,3 +104,14 @@ print("wakes up:", bool(parent.loop._selector.select(0)))
 def test_a_fork_has_its_own_loop_and_may_close_that_of_its_parent() -> None:
     said = subprocess.check_output([sys.executable, "-c", FORKING], text=True, timeout=PATIENCE_S)
     assert said.splitlines() == ["own loop: True", "wakes up: True"]
+
+
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")
+def test_policy_gives_the_running_loop_as_under_asyncio_run(shared: Any) -> None:
+    async def work() -> bool:
+        return asyncio.get_event_loop_policy().get_event_loop() is asyncio.get_running_loop()
+
+    assert asyncio.run(work())
+    assert shared.run(work(), is_call=False)
+    with pytest.raises(RuntimeError, match="no current event loop"):
+        asyncio.get_event_loop()
