@@ -254,6 +254,28 @@ def test_history_is_in_the_mongodb_of_the_mesh(host, named_by, request):
     assert not [*host.folder.glob("state/**/*.sqlite")]
 
 
+@pytest.mark.parametrize("lost", ["server", "node"])
+def test_run_completes_although_its_remote_history_is_lost(host, lost, request, capfd):
+    server = MongodStandIn()
+    server.start()
+    request.addfinalizer(server.stop)
+    host.environment["MESHFLOW_STORE__URL"] = f"mongodb://{server.address}/lab"
+    if lost == "node":
+        host.start("lab1")
+        host.await_ready()
+        del host.environment["MESHFLOW_STORE__URL"]
+    with waiting_run(host) as (process, _):
+        if lost == "node":
+            host.kill("lab1")
+        else:
+            server.stop()
+        host.write("gate", "")
+        assert process.wait(PATIENCE_S) == 0
+    output = capfd.readouterr()
+    assert output.out.endswith("6.0\n")
+    assert "the rest of this run is not kept" in output.err
+
+
 def test_connect_runs_on_that_mesh(host):
     host.start("lab1")
     host.await_ready()

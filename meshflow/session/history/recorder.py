@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from meshflow.config.config import Config
 from meshflow.errors import StoreFull
@@ -23,7 +24,11 @@ from meshflow.session.history.overflow import OverflowStore
 from meshflow.session.history.place import CannotKeep, Place
 from meshflow.store.base import BUSY_S, Store
 from meshflow.store.open import is_mongo, open_store, sqlite_path
+from meshflow.store.sqlite import SqliteStore
 from meshflow.store.value_files import RESERVED_BYTES, ValueFiles
+
+if TYPE_CHECKING:
+    from meshflow.session.history.mirror import MirroredStore
 
 _CLEAN_EVERY_S, _CLEAN_LIMIT_S = 3600.0, 1.0
 
@@ -49,11 +54,9 @@ class Recorder:
             if self._path is not None and shutil.disk_usage(self._path).free < RESERVED_BYTES:
                 raise CannotKeep(f"the disk of {self._path} is nearly full")
             self._opened = opened.pop_all()
-        self._overflow: OverflowStore | None = None
-        if self._path is not None:
-            self._overflow = OverflowStore(self._store, self._path, Path(place.temporary_folder))
+        self._fallback = _with_fallback(self._store, self._path, Path(place.temporary_folder))
         self._view = CommandStore(
-            self._overflow or self._store,
+            self._fallback,
             place.command,
             json.dumps([*options, place.output_file]).encode(),
             os.getcwd(),
@@ -63,18 +66,20 @@ class Recorder:
     def finish(self) -> str:
         """End the runs that the stopped node has left open, and apply the bounds. Returns a note for the user, or an
         empty text. Raises as the store."""
-        overflow = self._overflow
-        if overflow is None or not (overflow.has_moved or overflow.lacks_values):
+        if not (self._fallback.has_moved or self._fallback.lacks_values):
             return self._complete_history()
+        listed = "the rest of this run is not kept; it will be listed as cancelled, but do not retry it"
+        if self._path is None:
+            return f"the store of your mesh was unavailable, so {listed}"
         cause = f"the disk of {self._path} had no room"
-        if not overflow.has_moved:
+        if not self._fallback.has_moved:
             with suppress(StoreFull):
                 self._complete_history()
             return f"{cause}, so this run is kept without some large results; a retry would compute them again"
         try:
-            self._complete_history(outdated=overflow.runs)
+            self._complete_history(outdated=self._fallback.runs)
         except StoreFull:
-            return f"{cause}, so the rest of this run is not kept; it will be listed as cancelled, but do not retry it"
+            return f"{cause}, so {listed}"
         return f"{cause}, so this run is not kept"
 
     def _complete_history(self, outdated: Iterable[RunId] = ()) -> str:
@@ -97,6 +102,15 @@ class Recorder:
             f"this run and its cache take {size_text(own_bytes)}, and the history holds {size_text(place.max_bytes)}, "
             "so a later run will remove them; to keep them, raise the setting history.size"
         )
+
+
+def _with_fallback(history: Store, path: Path | None, folder: Path) -> "OverflowStore | MirroredStore":
+    """The history, with a temporary store in `folder` for the time when it fails."""
+    if path is not None:
+        return OverflowStore(history, path, folder)
+    from meshflow.session.history.mirror import MirroredStore  # It imports the client.
+
+    return MirroredStore(history, SqliteStore(folder / "mirror.sqlite"))
 
 
 def _open(place: Place) -> Store:

@@ -1,13 +1,15 @@
-"""Whenever the disk of the history becomes full, the node gets the answers of a store that has room."""
+"""Whenever the history becomes full or unavailable, the node gets the answers of a store that works."""
 
 from contextlib import closing
 
 import pytest
 
-from meshflow.errors import StoreFull
+from meshflow.errors import StoreFull, StoreUnavailable
 from meshflow.protocol import requests as ask
 from meshflow.protocol.records import Batch, RunRecord, State
 from meshflow.session.history import overflow
+from meshflow.session.history.mirror import MirroredStore
+from meshflow.store.base import ELECTION_S
 from meshflow.store.memory import MemoryStore
 
 EARLIER = "e" * 24
@@ -95,3 +97,31 @@ def test_nothing_moves_to_a_disk_that_is_full_too(store, history, monkeypatch):
     history.refuses = lambda request: False
     assert store.perform([*WRITES, *READS]) == expected()
     assert (store.lacks_values, store.has_moved) == (False, False)
+
+
+def unavailable(requests):
+    raise StoreUnavailable("gone")
+
+
+@pytest.mark.parametrize("count", range(2, len(WRITES)))
+def test_mirror_takes_over_after_a_long_outage(history, count):
+    now = 0.0
+    store = MirroredStore(history, MemoryStore(), lambda: now)
+    answers = store.perform(WRITES[:count])
+    history.perform = unavailable
+    with pytest.raises(StoreUnavailable):
+        store.perform(WRITES[count:])
+    now = ELECTION_S
+    answers += store.perform([*WRITES[count:], *READS])
+    differing = [each for each, own, right in zip(WRITES + READS, answers, expected(), strict=True) if own != right]
+    assert differing == [ask.LoadRun(EARLIER), ask.ListRuns(is_open=True)]  # Only the earlier run is missing.
+
+
+def test_mirror_that_has_missed_a_write_is_never_used(history):
+    mirror = StoreWithQuota()
+    mirror.refuses = lambda request: isinstance(request, ask.ExtendField)
+    store = MirroredStore(history, mirror, iter(range(0, 10_000, 100)).__next__)
+    assert [store.perform([each])[0] for each in WRITES + READS] == expected()
+    history.perform = unavailable
+    with pytest.raises(StoreUnavailable):
+        store.perform(READS)
