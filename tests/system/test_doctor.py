@@ -180,7 +180,8 @@ def test_node_with_another_python(mesh: RealMesh, tmp_path: Path) -> None:
     (setup := ConfigParser()).read(PACKAGE / "setup.cfg")
     subprocess.run([python, "-m", "venv", tmp_path / "venv"], check=True)
     subprocess.run(
-        [tmp_path / "venv/bin/pip", "-q", "install", *setup["options"]["install_requires"].split()], check=True
+        [tmp_path / "venv/bin/pip", "-q", "install", *setup["options"]["install_requires"].strip().splitlines()],
+        check=True,
     )
     mesh.command[0] = str(tmp_path / "venv/bin/python")
     mesh.start("other")

@@ -498,7 +498,7 @@ def test_a_follower_reports_a_broken_connection_and_goes_on(hosts: Hosts, tmp_pa
 def test_install_copies_a_checkout_and_the_packages_that_are_here(hosts: Hosts, tmp_path: Path) -> None:
     lab1, lab2, wheels = hosts["lab1"], hosts["lab2"], tmp_path / "wheels"
     (setup := ConfigParser()).read(ROOT / "setup.cfg")
-    required = setup["options"]["install_requires"].split()
+    required = setup["options"]["install_requires"].strip().splitlines()
     subprocess.run([sys.executable, "-m", "venv", tmp_path / "venv"], check=True)
     for words in (["download", "-d", wheels], ["install", "--no-compile", "--no-index", "--find-links", wheels]):
         subprocess.run([tmp_path / "venv/bin/pip", "-q", *words, *required], check=True)
