@@ -107,3 +107,24 @@ def test_paths_start_where_their_file_was_named(
 
 def test_file_in_place_of_argument_suggests_params(run: Run) -> None:
     assert "write --params c.yaml" in run("submit", "z.py", "c.yaml").stderr
+
+
+def test_an_edited_path_starts_at_the_folder_of_the_retry_that_has_named_its_file(
+    command: Commands, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    command("submit z.py --params z.yaml")
+    Path("other").mkdir()
+    Path("other/p.yaml").write_text("fit: {data: first}")
+    monkeypatch.chdir("other")
+    command("retry --params p.yaml")
+    monkeypatch.chdir(tmp_path)
+    Path("other/p.yaml").write_text("fit: {data: second}")
+    assert command("retry")["fit"]["data"] == str(tmp_path / "other/second")
+
+
+def test_an_overridden_edit_does_not_rebuild_its_argument(command: Commands) -> None:
+    Path("z.yaml").write_text("fit: {n: 5}")
+    before = command("submit z.py --params z.yaml fit.n=7")
+    Path("z.yaml").write_text("fit: {n: 6}")
+    Path("z.py").write_text(SCRIPT.replace('version: str = "1"', 'version: str = "new default"'))
+    assert command("retry") == before

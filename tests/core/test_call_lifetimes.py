@@ -8,9 +8,9 @@ from meshflow.protocol.effects import Send
 from meshflow.protocol.inbox import SentValue, inbox_of
 from meshflow.protocol.keys import attempt_key
 from meshflow.protocol.messages import Signal
-from meshflow.protocol.records import Batch, Noted, State, Stop
+from meshflow.protocol.records import Batch, Noted, State, Stop, Value
 from meshflow.protocol.task_calls import CALL, CallEnds, CallStarted, ReadEnds
-from tests.core.builders import ANN, RUN, attempt
+from tests.core.builders import ANN, RUN, attempt, finished
 from tests.core.test_task_calls import Calling, call
 
 ROOT = 0
@@ -126,14 +126,14 @@ def test_a_called_map_ends_with_its_last_instance():
 
 
 def read_inbox(run, values, now):
-    """Let the owner read the inbox to its end. Returns the waits that are over."""
+    """Let the owner read the inbox to its end, value by value. Returns the waits that are over."""
     scheduler = run.owner.scheduler
     batches = [Batch(inbox_of(RUN), seq, "", (Noted("", sent=value),), 0.0) for seq, value in enumerate(values)]
     scheduler.release_awaiting(now, 0.0)
-    for answer in (batches, ()):
+    for answer in [*([batch] for batch in batches), []]:
         scheduler.value_waits.request(now)
         scheduler.value_waits.note_read(answer)
-    scheduler.release_awaiting(now, 0.0)
+        scheduler.release_awaiting(now, 0.0)
     return [wait for wait in run.fold.value_waits.values() if wait.is_over]
 
 
@@ -165,3 +165,39 @@ def test_a_task_gets_its_value_only_after_the_log_has_it():
     assert run.driven.queued() == []
     run.settle()
     assert run.driven.queued() == [CHILD]
+
+
+def test_the_wait_that_has_begun_first_gets_the_first_value():
+    run = running(call("work"), call("late", "work", wait_name="ok"), call("early", wait_name="ok"))
+    read_inbox(run, [], 0.0)
+    run.driven.report(finished(run.owner.active.get(CHILD)[0]))
+    run.owner.scheduler.release_awaiting(10_000.0, 0.0)
+    assert len(run.fold.value_waits) == 2
+    assert read_inbox(run, [SentValue("ok", "1", False)], 10_000.0) == [run.fold.value_waits[CHILD + 2]]
+
+
+def test_a_wait_does_not_time_out_before_the_whole_inbox_was_read():
+    run = running(call("wait", wait_name="ok", wait_s=10.0))
+    assert read_inbox(run, [], 0.0) == []
+    values = [SentValue("other", "0", False), SentValue("ok", "1", False)]
+    assert [each.value for each in read_inbox(run, values, 10_000.0)] == values[1:]
+
+
+def test_an_orphaned_cleanup_gets_its_value_after_its_caller_has_ended():
+    run = running(call("wait", is_cleanup=True, wait_name="ok"))
+    restart(run)
+    assert not read_inbox(run, [SentValue("ok", "1", False)], 0.0)
+    run.end(ROOT)
+    assert read_inbox(run, [], 0.0)
+
+
+@pytest.mark.parametrize("change", [{"result": b"other"}, {"running_key": "other"}], ids=["result", "open call"])
+def test_the_context_of_a_wait_covers_the_calls_and_results_before_it(change):
+    def context(result=b"draft", running_key="plot"):
+        run = running(call("draft"), call(running_key))
+        run.driven.report(finished(run.owner.active.get(CHILD)[0], value=Value(result)))
+        run.ask(ROOT, call("wait", wait_name="ok"))
+        read_inbox(run, [], 0.0)
+        return run.fold.value_waits[CHILD + 2].context
+
+    assert context() == context() != context(**change)

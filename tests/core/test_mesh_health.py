@@ -130,7 +130,8 @@ def test_a_node_that_stays_away_after_a_power_cut_is_lost(survivors: str, told: 
         nodes.start(name.upper(), name=name, host=name)
     membership = Membership(nodes.members["A"], PRESETS["lan"], nodes.rng, known=nodes.members.values())
     nodes.health["A"] = MeshHealth(membership, incidents, saved)
-    assert nodes.run(90) == told
+    assert nodes.run(40) == []
+    assert nodes.run(50) == told
 
 
 def test_a_node_that_becomes_the_reporter_again_observes_anew() -> None:
@@ -147,3 +148,13 @@ def test_a_node_that_becomes_the_reporter_again_observes_anew() -> None:
     living.pop()
     assert announcements(2) == 0
     assert announcements(40) == 1
+
+
+@pytest.mark.parametrize(("incarnation", "is_lost"), [(1, True), (2, False)])
+def test_a_node_is_back_only_after_it_has_refuted_its_death(incarnation: int, is_lost: bool) -> None:
+    nodes = Nodes("a")
+    nodes.start("b", incarnation=1)
+    nodes.kill("b")
+    nodes.start("b", incarnation=incarnation)
+    nodes.health["a"].poll(None, 0.0)
+    assert bool(nodes.health["a"].lost) == is_lost

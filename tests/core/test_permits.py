@@ -218,3 +218,19 @@ def test_of_two_simultaneous_claims_only_one_grants(store):
     for node in nodes:
         node.run(0)
     assert sorted(node.permits.is_waiting for node in nodes) == [False, True]
+
+
+def test_a_node_that_has_given_up_its_request_does_not_become_the_counter(store):
+    ann = IsolatedNode(ANN, store)
+    ann.permits.request(STAGE, 1, 0.0)
+    ann.permits.retain((), Counter(), 0.0)
+    assert ann.run(*range(10)) == [LimitScan()]
+
+
+def test_a_node_with_a_successor_of_its_name_counts_as_ended():
+    mesh = Counting()
+    mesh.want(ANN, STAGE)
+    assert mesh.holders() == {ANN}
+    successor = member(BOB, name=member(ANN).name)
+    mesh.counter.round([successor], lambda _: False, 0.0)
+    assert mesh.counter.round([successor], lambda _: False, 2.0) == Ledger()

@@ -2,9 +2,10 @@
 
 from meshflow.core.run.packs import expand_packs
 from meshflow.core.run.task_table import ChangeKind, TaskTable, attempt_rows
+from meshflow.protocol.inbox import SentValue, ValueWait
 from meshflow.protocol.outcome_adapter import with_outcome
 from meshflow.protocol.outcomes import Cause, Outcome
-from meshflow.protocol.records import Claimed, Entry, PackEnded, PackStarted, State, TaskEnded, Value, ValuesLost
+from meshflow.protocol.records import Claimed, Entry, Noted, PackEnded, PackStarted, State, TaskEnded, Value, ValuesLost
 from tests.core.builders import ANN, dag, ended, started
 
 CLAIM = Claimed(ANN, 1)
@@ -45,3 +46,16 @@ def test_only_real_work_is_superseded_when_values_are_lost() -> None:
     changes = table.apply(ValuesLost((0, 1, 2)))
     assert [change.number for change in changes if change.kind is ChangeKind.SUPERSEDED] == [2]
     assert ({task.state for task in table.tasks}, table.counts.done) == ({State.WAITING}, 0)
+
+
+def test_the_table_keeps_no_values() -> None:
+    wait = ValueWait("ok", 0.0, None, "", is_over=True, value=SentValue("ok", "large value", False))
+    table = table_of(CLAIM, Noted("", 0, wait=wait), ended(0, value=Value(b"large value")))
+    assert table.tasks[0].wait.is_over
+    assert "large value" not in repr(table)
+
+
+def test_ends_with_the_same_text_keep_their_own_causes() -> None:
+    causes = [Cause.RAISED, Cause.TIMEOUT, Cause.RAISED]
+    ends = [with_outcome(ended(task, State.FAILED), Outcome(cause, "same")) for task, cause in enumerate(causes)]
+    assert [task.outcome.cause for task in table_of(*ends).tasks] == causes

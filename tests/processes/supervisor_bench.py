@@ -138,6 +138,7 @@ class SupervisorBench:
         files: Mapping[str, MemoryFile] | None = None,
         run: RunId = RUN,
         profile: Profile | None = None,
+        forced: tuple[str, ...] = (),
     ) -> Attempt:
         """Start a task, or a function as the callback of one. `files` are what parents of these names hand on."""
         made = task if isinstance(task, BaseTask) else PythonTask("work", task)  # type: ignore[arg-type]
@@ -156,6 +157,7 @@ class SupervisorBench:
             initial=None if initial is None else Value(datasets.dump_inline(initial)),
             timeout_s=timeout_s,
             profile=b"" if profile is None else profile.encoded(),
+            forced=forced,
         )
         self.supervisor.start(job, codes, files or {})
         return attempt

@@ -78,3 +78,15 @@ def test_cached_result_is_hidden_only_from_commands_in_other_folders(store):
     assert [*map(found, (command(store, "3"), store, copy))] == [b"first", b"first", None]
     copy.perform(save_requests("key", b"copy", time.time()))
     assert [*map(found, (first, copy))] == [None, b"copy"]
+
+
+def test_a_cached_result_that_the_living_command_uses_stays(store):
+    old = command(store, "1" * 24)
+    for key in ("used", "unused"):
+        old.perform(save_requests(key, b"result", time.time()))
+    bound.note_cached(store, "1" * 24, old.cached)
+    living = command(store, "2")
+    living.perform(lookup_requests("used", time.time()))
+    bound.trim(store, 0, 1, {"2"}, living.used)
+    left = [newest(store.perform(lookup_requests(key, time.time())))[0] for key in ("used", "unused")]
+    assert left == [b"result", None]

@@ -177,3 +177,11 @@ def test_an_output_that_grows_during_its_upload_is_refused(served, monkeypatch):
     monkeypatch.setattr(Channel, "send_pieces", lambda channel, _: send_pieces(channel, io.BytesIO(b"longer")))
     with pytest.raises(VolumeFailed, match="was changed while it was sent"):
         draft(served, "out", b"short")
+
+
+def test_a_forked_process_opens_its_own_connection(served):
+    served.exists("a")
+    with closing(served._link._channel) as inherited:
+        served._link._pid = os.getppid()
+        served.exists("a")
+        assert served._link._channel is not inherited

@@ -6,6 +6,7 @@ import pytest
 
 from meshflow.processes.runner import unbuilt
 from meshflow.processes.runner.cache_client import AttemptEnd
+from meshflow.protocol.dependencies import UNBUILT
 from meshflow.protocol.outcomes import PLAIN
 from meshflow.protocol.profile import Profile
 from meshflow.protocol.records import State
@@ -25,3 +26,9 @@ def test_work_and_values_of_other_packages_need_the_environment(state, packages,
     job = SimpleNamespace(profile=Profile(runs_functions=runs_functions).encoded())
     ended = AttemptEnd(state, PLAIN, b"value", None)
     assert unbuilt.checked(ended, job) is (ended if may_end else unbuilt.NEEDS_ENVIRONMENT)
+
+
+def test_no_function_runs_outside_its_environment(single, tmp_path):
+    end = single.run(lambda *_: (tmp_path / "ran").touch(), forced=(UNBUILT,))
+    assert end.state is State.FAILED
+    assert not (tmp_path / "ran").exists()
