@@ -71,6 +71,8 @@ def main() -> None:
             if recorder is not None:
                 signal.signal(signal.SIGTERM, signal.SIG_IGN)
                 signal.alarm(_FINISH_S)
+                if note := recorder.gaps():
+                    print(f"note: {note}", flush=True)
                 if note := recorder.finish():
                     print(f"note: {note}", flush=True)
     except MeshflowError as problem:

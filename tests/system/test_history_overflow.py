@@ -19,17 +19,17 @@ def make(size):
     return b"x" * size
 
 @task
-def fill(data, filler, *, store):
+def fill(data, filler, left, *, store):
     store.set("before", 1)
     if filler:
         disk = os.statvfs(os.path.dirname(filler))
-        os.posix_fallocate(os.open(filler, os.O_CREAT | os.O_WRONLY), 0, disk.f_bavail * disk.f_frsize - 100_000)
+        os.posix_fallocate(os.open(filler, os.O_CREAT | os.O_WRONLY), 0, disk.f_bavail * disk.f_frsize - left)
     store.set("after", bytes(5_000_000))
     return data + make(store.get("before")).result()
 
 @workflow
-def flow(size: int, filler: str = ""):
-    return fill(make(size), filler)
+def flow(size: int, filler: str = "", left: int = 0):
+    return fill(make(size), filler, left)
 """
 
 
@@ -52,11 +52,14 @@ def test_history_keeps_the_run_without_the_values_that_do_not_fit(host):
         assert "without some large results" in run(host, 2 * SIZE)
     assert states(host) == ["completed"] * 2
     assert "making" in ok(host, "logs")
-    assert host.cli("result").returncode != 0
+    assert "had no room" in host.cli("result").stderr
     assert "note" not in run(host, 100_000)
 
 
-def test_run_goes_on_when_its_own_task_fills_the_disk(host, disk):  # noqa: F811
-    assert "is not kept" in run(host, 100_000, f"filler={disk}/filler")
+@pytest.mark.parametrize(("left", "listed"), [(100_000, [[], ["cancelled"]]), (40_000_000, [[]])])
+def test_run_goes_on_when_its_own_task_fills_the_disk(host, disk, left, listed):  # noqa: F811
+    note = run(host, 100_000, f"filler={disk}/filler", f"left={left}")
+    assert "is not kept" in note
     (disk / "filler").unlink()
+    assert states(host) in listed
     assert "note" not in run(host, 100_000)

@@ -66,10 +66,15 @@ def trim(
         if total_bytes + size_bytes <= max_bytes:  # An item that does not fit goes next time, and displaces nothing.
             total_bytes += size_bytes
     if requests := [*requests, *_merger(store, kept)]:
-        store.perform(requests)
-        while isinstance(swept := store.perform([Sweep(), Sweep()])[-1], Swept) and not swept.is_done:
-            pass
+        remove(store, requests)
     return sizes
+
+
+def remove(store: Store, requests: Sequence[Request]) -> None:
+    """Perform these removals, and release their space."""
+    store.perform(requests)
+    while isinstance(swept := store.perform([Sweep(), Sweep()])[-1], Swept) and not swept.is_done:
+        pass
 
 
 def _measured_entries(store: Store, living: Set[str]) -> list[Entry[HistoryItem]]:

@@ -9,12 +9,13 @@ Invariants:
 """
 
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
 from typing import cast
 
 from meshflow.core.upkeep.result_generations import is_generation
-from meshflow.errors import StoreFull
+from meshflow.errors import StoreError, StoreFull
 from meshflow.ids import RunId, workflow_of
 from meshflow.protocol import parts
 from meshflow.protocol.keys import RESULT_PREFIXES
@@ -44,6 +45,9 @@ from meshflow.store.reserve import free_bytes
 from meshflow.store.sqlite import SqliteStore
 from meshflow.store.value_files import RESERVED_BYTES
 from meshflow.values.large_values import INLINE_BYTES
+
+_LEFT_BYTES = 64 * 1024 * 1024
+"""The runs move while the disk still has this room, which the user's programs and the removal of the runs need."""
 
 
 class OverflowStore:
@@ -82,11 +86,14 @@ class OverflowStore:
             return perform_asks(self._temporary, asks)
         if not self.has_moved and not any(map(self._is_for_temporary_blob, requests)):
             try:
-                return perform_asks(self._history, asks)
+                answers = perform_asks(self._history, asks)
             except StoreFull:
                 if not self._has_temporary_room():
                     raise
                 self._was_full = True
+            else:
+                self._move_if_nearly_full()
+                return answers
         return [perform_with_follow_ups(self._answer, *ask) for ask in asks]
 
     def close(self) -> None:
@@ -153,6 +160,11 @@ class OverflowStore:
         return answer
 
     # --- runs ---
+
+    def _move_if_nearly_full(self) -> None:
+        with suppress(OSError, StoreError):  # The next batch tries again.
+            if free_bytes(self._path) < _LEFT_BYTES and self._has_temporary_room():
+                self._move_runs()
 
     def _move_runs(self) -> None:
         self._temporary.perform([request for run in self.runs for request in _copy_of_run(self._history, run)])

@@ -4,15 +4,12 @@ import json
 import os
 import shutil
 import time
-from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from meshflow.config.config import Config
-from meshflow.errors import StoreFull
-from meshflow.ids import RunId
 from meshflow.node.store_locator import GivenStore
 from meshflow.protocol.requests import RemoveNodes, RemoveRun
 from meshflow.protocol.resources import size_text
@@ -63,32 +60,23 @@ class Recorder:
         )
         self.for_node = GivenStore(self._view, None if self._path is None else ValueFiles(self._path))
 
-    def finish(self) -> str:
-        """End the runs that the stopped node has left open, and apply the bounds. Returns a note for the user, or an
-        empty text. Raises as the store."""
-        if not (self._fallback.has_moved or self._fallback.lacks_values):
-            return self._complete_history()
-        listed = "the rest of this run is not kept; it will be listed as cancelled, but do not retry it"
-        if self._path is None:
-            return f"the store of your mesh was unavailable, so {listed}"
-        cause = f"the disk of {self._path} had no room"
-        if not self._fallback.has_moved:
-            with suppress(StoreFull):
-                self._complete_history()
+    def gaps(self) -> str:
+        """A note about what the history lacks; empty: nothing."""
+        cause = f"the disk of {self._path} had no room" if self._path else "the store of your mesh was unavailable"
+        if self._fallback.has_moved:
+            return f"{cause}, so the rest of this run is not kept; if it is listed as cancelled, do not retry it"
+        if self._fallback.lacks_values:
             return f"{cause}, so this run is kept without some large results; a retry would compute them again"
-        try:
-            self._complete_history(outdated=self._fallback.runs)
-        except StoreFull:
-            return f"{cause}, so {listed}"
-        return f"{cause}, so this run is not kept"
+        return ""
 
-    def _complete_history(self, outdated: Iterable[RunId] = ()) -> str:
-        """As `finish`. The `outdated` runs have gone on elsewhere, and are removed."""
+    def finish(self) -> str:
+        """End the runs that the stopped node has left open, remove those that have gone on elsewhere, and apply the
+        bounds. Returns a note for the user, or an empty text. Raises as the store."""
         place, store, folder = self._place, self._store, Path(self._place.locks)
         with self._view.in_use, self._opened:
             end_runs(store, place.command, time.time())
-            for run in outdated:
-                store.perform([RemoveRun(run)])
+            if self._fallback.has_moved:
+                bound.remove(store, [*map(RemoveRun, self._fallback.runs)])
             place.command_locks.remove()
             bound.note_cached(store, place.command, self._view.cached)
             end_runs_of_dead_commands(store, folder, wait_s=0.0)

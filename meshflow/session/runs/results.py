@@ -12,6 +12,7 @@ from meshflow.core.run.task_table import AttemptRow, attempt_rows
 from meshflow.errors import MeshflowError
 from meshflow.ids import RunId, workflow_of
 from meshflow.protocol.blob_messages import AskBlob
+from meshflow.protocol.keys import is_persistent
 from meshflow.protocol.outcomes import Cause
 from meshflow.protocol.parts import MAX_WHOLE_BYTES
 from meshflow.protocol.records import State, Value
@@ -248,6 +249,8 @@ def pickle_of(
         if fetch and value.size_bytes > FETCHED_BYTES
         else _read(ask, run, value, request_save)
     )
+    if data is None and is_persistent(value.blob):
+        raise NotFound(f"the result of {what} no longer exists: the store had no room for it, or has lost its file")
     if data is None:
         raise NotFound(
             f"the result of {what} was larger than 64 KiB and no longer exists: such a result is deleted when all "
