@@ -115,7 +115,7 @@ def test_channels_of_user_count_as_in_micromamba(project, root, tmp_path, monkey
     plain = subprocess.run(["micromamba", "create", "-qy", "-p", tmp_path / "plain", "-f", project / "e.yml"])
     if expected is None:
         assert plain.returncode
-        with pytest.raises(UsageError, match="base|Could not solve"):
+        with pytest.raises(UsageError, match=r"base|Could not solve"):
             built_text(project, root)
     else:
         assert built_text(project, root, "bin/base") == (tmp_path / "plain/bin/base").read_text() == expected
