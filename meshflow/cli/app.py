@@ -69,6 +69,7 @@ COMMANDS = {
     "key": Entry("key:key", "Show the key of the mesh, share it with other hosts, or change it.", SETUP),
     "store": Entry("store:store", "Back up the store with all runs, or keep it on three hosts.", SETUP),
     "environments": Entry("environments:environments", "List the environments of this host, or make one.", SETUP),
+    "rebind": Entry("rebind:rebind", "Use a folder on another host, because its host is gone.", SETUP),
     "deploy": Entry("deploy:deploy", "Print a file that starts nodes with systemd, Kubernetes or Slurm.", SETUP),
     "doctor": Entry("doctor:doctor", "Check ports, versions, clocks, disks and shared folders of the hosts.", SETUP),
     "version": Entry("about:version", "Show the version.", SETUP),

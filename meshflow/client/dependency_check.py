@@ -16,7 +16,7 @@ from meshflow.packing.rows import Element
 from meshflow.packing.submission import pack_dag
 from meshflow.pickling.buffers import load
 from meshflow.protocol.dependencies import Dependency, Kind, Record
-from meshflow.protocol.folders import BoundFolder
+from meshflow.protocol.folders import BoundFolder, server_of
 from meshflow.protocol.requests import RemoveRun
 from meshflow.session.connection.inspection import ask_hosts, is_open
 from meshflow.tasks.calls_task import calls_dag
@@ -94,7 +94,8 @@ class Inspector:
 
     def _server_of(self, dependency: Dependency) -> str:
         path = f"{path_of(dependency)}/" if self._folders else ""
-        return next((each.server for each in self._folders if path.startswith(f"{each.path}/")), "")
+        folder = next((each for each in self._folders if path.startswith(f"{each.path}/")), None)
+        return "" if folder is None else server_of(folder.place, self._client.mesh.living()).host
 
     def _ask_nodes(
         self, used: Iterable[tuple[str, Dependency]], look: _Look, wait_s: float, unseen: str | None = None

@@ -185,7 +185,11 @@ class Node:
 
     def update_self(self, now: float, **fields: Unpack[MemberFields]) -> list[Effect]:
         """Change what this node says about its host and its store."""
-        return self._propagate(self.membership.update_self(now, **fields), now)
+        effects = self._propagate(self.membership.update_self(now, **fields), now)
+        if "host" in fields or "folder_claims" in fields:  # They decide which steps can reach their folders.
+            self._jobs_at = now
+            self._refresh_members()
+        return effects
 
     def set_capacity(self, capacity: Capacity, now: float) -> list[Effect]:
         """This node has more than before, or less time. The others are told."""

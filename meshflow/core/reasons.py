@@ -19,10 +19,11 @@ from meshflow.core.run.needs import memory_option
 from meshflow.core.task_waits import UNKNOWN_WAIT, TaskWaits, Wait
 from meshflow.ids import RunId
 from meshflow.protocol.catalog import Entry, Recurring
+from meshflow.protocol.folders import rebind_command
 from meshflow.protocol.graph import DagSpec, Edge
 from meshflow.protocol.inbox import ValueWait
 from meshflow.protocol.limits import Limit, limit_of
-from meshflow.protocol.member import PoolOffer
+from meshflow.protocol.member import HostPath, PoolOffer
 from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.resources import (
@@ -344,7 +345,8 @@ def _without(nodes: Sequence[Node], names: Sequence[str]) -> list[Node]:
 
 def _of_folder(folder: str, subject: str, since: float | None) -> Reason:
     text = f"waits for the folder {folder}: that host has no working node, or its disk does not answer"
-    return Reason("folder_unavailable", subject, text, since, fix="meshflow up")
+    text += "; start a node there, or if that host is gone for good, rebind the folder on the host that has it now"
+    return Reason("folder_unavailable", subject, text, since, fix=rebind_command(HostPath.parse(folder)))
 
 
 def _awaited_folder(task: Task, nodes: Sequence[Node]) -> str:

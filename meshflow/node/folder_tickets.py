@@ -1,7 +1,8 @@
 """Gets the tasks of this node their tickets for the file servers of other hosts.
 
 A step that is about to start gets no ticket if the serving host is down, draining or silent; the step then goes back to
-its owner. A step that has started waits for as long as it takes.
+its owner. A step that has started waits for as long as it takes. The refusal of a successor fails no step, because
+the folder may still be restored.
 """
 
 from collections.abc import Callable, Container, Sequence
@@ -9,7 +10,7 @@ from contextlib import suppress
 
 from meshflow.ids import NodeId
 from meshflow.protocol.attempts import Attempt
-from meshflow.protocol.folders import AskFolder, BoundFolder, FolderAnswer, refusal
+from meshflow.protocol.folders import AskFolder, BoundFolder, FolderAnswer, Server, refusal, server_of, ticket_request
 from meshflow.protocol.member import Member
 from meshflow.protocol.structs import Struct, field, from_line, to_line
 
@@ -23,6 +24,7 @@ class _Request(Struct, frozen=False):
     folder: BoundFolder
     is_starting: bool
     ask_count: int = 0
+    server: Server | None = None
     refusals: dict[NodeId, str] = field(default_factory=dict)
 
 
@@ -66,25 +68,26 @@ class FolderTickets:
             return
         if answer.ticket is not None:
             self._finish(answer.number, to_line(answer.ticket._replace(host=self._host_of(sender))).encode())
-        else:
+        elif any(each.id == sender for each in Server(request.folder.server).nodes(self._living())):
             request.refusals[sender] = refusal(request.folder, answer)
             self._ask(answer.number)
 
     def _ask(self, number: int) -> None:
         request = self._requests[number]
         request.ask_count += 1
-        servers = [
-            member.id
-            for member in self._living()
-            if request.folder.is_served_by(member) and not (request.is_starting and member.is_draining)
-        ]
+        living = self._living()
+        current = server_of(request.folder.place, living)
+        if current != request.server:
+            request.server = current
+            request.refusals.clear()
+        servers = [each.id for each in current.nodes(living) if not (request.is_starting and each.is_draining)]
         willing = [server for server in servers if server not in request.refusals]
         if servers and not willing:
             self._finish(number, None, request.refusals[servers[0]])
         elif request.is_starting and (not servers or request.ask_count > _MAX_STARTING_ASKS):
             self._finish(number, None)
         elif willing:
-            ask = AskFolder(number, request.folder.identity, wants_ticket=True)
+            ask = ticket_request(number, request.folder, current)
             self._send(willing[request.ask_count % len(willing)], ask)
 
     def _finish(self, number: int, ticket: bytes | None, error: str = "") -> None:

@@ -27,6 +27,7 @@ from meshflow.ids import NodeId, is_calls, workflow_of
 from meshflow.network.key_ring import KeyRing
 from meshflow.network.transport import Transport
 from meshflow.node.file_service import FileService
+from meshflow.node.folder_claims import OWN_CHECK, ClaimTracker
 from meshflow.node.folder_tickets import FolderTickets
 from meshflow.node.inspectors import Inspectors
 from meshflow.node.key_manager import KeyManager
@@ -64,7 +65,7 @@ from meshflow.protocol.inspection_messages import AskInspection
 from meshflow.protocol.jobs import ChainJob, Job
 from meshflow.protocol.key_messages import AskKeys, UseKeys
 from meshflow.protocol.keys import RESULT_PREFIXES, value_key
-from meshflow.protocol.member import NO_STORE, STARVED
+from meshflow.protocol.member import NO_STORE, STARVED, HostPath
 from meshflow.protocol.messages import Finished, MembershipMessage, Message, Report, Returned, Signal
 from meshflow.protocol.outcome_adapter import with_outcome
 from meshflow.protocol.outcomes import Cause, Outcome
@@ -84,7 +85,7 @@ from meshflow.protocol.requests import (
     SetFields,
 )
 from meshflow.protocol.software import AskFit, Fit, FitAnswer
-from meshflow.protocol.structs import replace
+from meshflow.protocol.structs import replace, to_line
 from meshflow.store.store_thread import Refuse, Reply, StoreThread
 from meshflow.store.value_files import ValueFiles
 from meshflow.system.error_analysis import relayed_failure
@@ -132,6 +133,7 @@ class NodeLoop:
         keys: KeyRing,
         shelf: Shelf,
         value_files: Callable[[], ValueFiles | None] = lambda: None,
+        claims: ClaimTracker | None = None,
     ) -> None:
         self.node = node
         self.transport = transport
@@ -161,6 +163,9 @@ class NodeLoop:
         self._cache = ResultCache(self._storage, self._supervisor)
         self._inspectors = Inspectors(self._send_now)
         self._files = FileService(transport.host, supervisor_settings.umask, self._send_about_folder)
+        self._claims = claims
+        self._senders: set[NodeId] = set()
+        """Those who have sent a message since the last poll."""
         self._tickets = FolderTickets(
             node.membership.alive, self._blobs.host_of, self._send_about_folder, self._supervisor.answer
         )
@@ -278,6 +283,7 @@ class NodeLoop:
             self.node.set_stuck(stuck, self._stalls.ailment)
             for poll in self.pollers:
                 poll()
+            self._poll_claims()
         self._perform(self.node.flush(now))
         self._sleep(now)
         if self.on_drain is not None and self.node.is_draining:
@@ -325,6 +331,7 @@ class NodeLoop:
         needs_turn = False
         for received in self.transport.receive(_RECEIVE_LIMIT):
             sender, message = unwrap(self.node.membership, *received)
+            self._senders.add(sender)
             if isinstance(message, AskKeys | UseKeys):
                 self.keys.handle(sender, message)
                 continue
@@ -357,17 +364,34 @@ class NodeLoop:
             self._wake()
 
     def _send_about_folder(self, to: NodeId, message: folders.AskFolder | folders.FolderAnswer) -> None:
-        if to == self.transport.me:
+        if to == OWN_CHECK and self._claims and isinstance(message, folders.FolderAnswer):
+            self._claims.note_answer(message)
+        elif to == self.transport.me:
             self._loop.call_soon(self._receive_about_folder, to, message)
         else:
             self._perform([Send(to, message)])
             self._wake()
 
     def _receive_about_folder(self, sender: NodeId, message: folders.AskFolder | folders.FolderAnswer) -> None:
-        if isinstance(message, folders.AskFolder):
-            self._files.handle(sender, message)
-        else:
+        if isinstance(message, folders.FolderAnswer):
             self._tickets.handle(sender, message)
+        elif self._claims and message.new_server:
+            self._send_about_folder(sender, self._claims.rebind(message))
+            self._poll_claims()
+        else:
+            if self._claims:
+                self._claims.note_request(message)
+            self._files.handle(sender, message)
+
+    def _poll_claims(self) -> None:
+        membership = self.node.membership
+        if self._claims and not self._is_closing:
+            self._claims.observe(membership.me.host, filter(None, map(membership.members.get, self._senders)))
+            for ask in self._claims.checks.values():
+                self._files.handle(OWN_CHECK, ask)
+            if self._claims.claims != membership.me.folder_claims:
+                self.update_self(folder_claims=self._claims.claims)
+        self._senders.clear()
 
     # --- effects ---
 
@@ -594,6 +618,10 @@ class NodeLoop:
                 return
             case folders.OPEN_FOLDER, {"folder": str(folder), "is_starting": bool(is_starting)}:
                 self._tickets.request(attempt, call, folder, is_starting=is_starting)
+                return
+            case folders.FIND_SERVER, {"host": str(host), "path": str(path)}:
+                server = folders.server_of(HostPath(host, path), self.node.membership.alive())
+                self._supervisor.answer(attempt, call, to_line(server).encode())
                 return
             case signals.FIND_FILES, _:
                 files = self._value_files()

@@ -41,6 +41,8 @@ from meshflow.network.limits import TransportSettings
 from meshflow.network.problems import Unreachable
 from meshflow.network.store_calls import StoreCalls
 from meshflow.network.transport import Transport
+from meshflow.node.folder_claims import ClaimTracker
+from meshflow.node.host_history import HostHistory
 from meshflow.node.keeper_options import KeeperOptions, RedisOptions
 from meshflow.node.loop import NodeLoop
 from meshflow.node.monitoring import Monitoring
@@ -63,6 +65,7 @@ from meshflow.store.process_start import drop_early_child
 from meshflow.store.remote import RemoteStore
 from meshflow.store.store_thread import StoreThread
 from meshflow.system import host_resources, pinned_code
+from meshflow.system.folder_identity import own_view
 from meshflow.values.shelf import Shelf, default_limit_bytes
 from meshflow.values.spool import FileSpool
 from meshflow.version import BUILD, __version__
@@ -232,6 +235,8 @@ async def _serve(options: NodeOptions, share: Share, opened: ExitStack) -> int:
     resources = share.capacity.text(options.slots, loop.time())
     member = _member(options, transport, resources)
     member = replace(member, store_id=store_id, lifetime_s=share.lifetime_s, **locator.member_fields())
+    claims = None if member.is_guest else _claim_tracker(options, ring)
+    member = replace(member, folder_claims=claims.claims if claims else None)
     worker = WorkerSettings(slots=member.slots, capacity=share.capacity, kill_grace_s=options.supervisor.kill_grace_s)
     settings = NodeSettings(PRESETS[options.preset], worker, retention=options.retention, idle_s=options.idle_s)
     spool = FileSpool(lambda: state_folder(options.mesh, os.environ))
@@ -246,7 +251,7 @@ async def _serve(options: NodeOptions, share: Share, opened: ExitStack) -> int:
     shelf = Shelf(
         options.max_shelf_bytes or default_limit_bytes(), lambda: state_folder(options.mesh, os.environ), loop
     )
-    shell = NodeLoop(node, transport, storage, options.supervisor, loop, ring, shelf, locator.value_files)
+    shell = NodeLoop(node, transport, storage, options.supervisor, loop, ring, shelf, locator.value_files, claims)
     registering: asyncio.Task[None] | None = None
     monitoring = Monitoring(options.notices, options.key_file or "", lambda: node.membership.me, node.membership.alive)
     shell.on_run_end = monitoring.ended
@@ -385,6 +390,12 @@ def _store_locator(options: NodeOptions, ring: KeyRing) -> StoreLocator:
     return StoreLocator(
         own, state_path(options.mesh, os.environ), partial(state_folder, options.mesh, os.environ), ring
     )
+
+
+def _claim_tracker(options: NodeOptions, ring: KeyRing) -> ClaimTracker:
+    create_state = None if options.is_alone else partial(state_folder, options.mesh, os.environ)
+    history = HostHistory(state_path(options.mesh, os.environ), create_state, socket.gethostname())
+    return ClaimTracker(history, own_view(), lambda: ring.found.is_shared or bool(options.join))
 
 
 def _member(options: NodeOptions, transport: Transport, resources: str) -> Member:

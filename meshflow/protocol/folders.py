@@ -1,15 +1,19 @@
 """Which folder a folder volume means, and the messages by which other hosts reach it (`docs/internals/volumes.md`)."""
 
 import os
-from collections.abc import Iterator
+from collections.abc import Collection, Iterable, Iterator
+from enum import IntEnum
 from typing import NamedTuple, Protocol
 from weakref import WeakSet
 
-from meshflow.protocol.member import Member
+from meshflow.protocol.member import HostPath, Member
 from meshflow.protocol.structs import Struct
 
 OPEN_FOLDER = "open_folder"
 """The action by which a task asks its node for a `Ticket`. The request goes to no run."""
+
+FIND_SERVER = "find_server"
+"""The same for the `Server` of a folder."""
 
 
 class FolderIdentity(Struct, tag=163):
@@ -46,12 +50,69 @@ class BoundFolder(Struct, tag=164):
         """The path, without a slash at the end."""
         return os.fsdecode(self.identity.path)
 
-    def is_served_by(self, member: Member) -> bool:
-        """Whether this node may be asked for a ticket."""
-        return member.host == self.server and not member.is_keeper
+    @property
+    def place(self) -> HostPath:
+        """The server and the path, as texts that can be sent."""
+        return HostPath(self.server, self.identity.path.decode(errors="replace"))
 
     def __str__(self) -> str:
-        return f"{self.identity.path.decode(errors='replace')} on {self.server}"
+        return str(self.place)
+
+
+class Claim(IntEnum):
+    """Why a host may use its own folder in place of the very folder to which a run was bound."""
+
+    NONE = 0
+    INHERITED = 1
+    """The host is the server of the folder, or its successor."""
+    CHOSEN = 2
+    """A user has said so."""
+
+
+class Server(NamedTuple):
+    """The host that serves a folder now."""
+
+    host: str
+    claim: Claim = Claim.NONE
+
+    def nodes(self, members: Iterable[Member]) -> list[Member]:
+        """The members that may be asked for a ticket."""
+        return [each for each in members if each.host == self.host and not each.is_keeper]
+
+
+def server_of(place: HostPath, living: Collection[Member]) -> Server:
+    """The host to which a folder was bound; or, while that host has no node, the one host with the best claim."""
+    bound = Server(place.host)
+    if nodes := bound.nodes(living):
+        views = {each.folder_claims.view for each in nodes if each.folder_claims}  # Two hosts may have one name.
+        return Server(place.host, max(_claim_of(each, place) for each in nodes)) if len(views) == 1 else bound
+    for claim in (Claim.CHOSEN, Claim.INHERITED):
+        if claimants := [each for each in living if _claim_of(each, place) is claim]:
+            is_missing = any(place in each.folder_claims.missing for each in claimants if each.folder_claims)
+            hosts = {each.host for each in claimants}
+            return Server(hosts.pop(), claim) if len(hosts) == 1 and not is_missing else bound
+    return bound
+
+
+def serving_nodes(place: HostPath, living: Collection[Member]) -> list[Member]:
+    """The nodes of `server_of`."""
+    return server_of(place, living).nodes(living)
+
+
+def _claim_of(member: Member, place: HostPath) -> Claim:
+    claims = member.folder_claims
+    if claims is None:
+        return Claim.NONE
+    if any(each.contains(place) for each in claims.rebound):
+        return Claim.CHOSEN
+    return Claim.INHERITED if claims.is_only_host or place.host in claims.names else Claim.NONE
+
+
+def rebind_command(place: HostPath) -> str:
+    """The command that binds a folder to the host on which the command is typed."""
+    import shlex  # Task processes do not need it.
+
+    return shlex.join(["meshflow", "rebind", place.path, "--from", place.host])
 
 
 class Ticket(NamedTuple):
@@ -72,6 +133,16 @@ class AskFolder(Struct, tag=56):
     wants_ticket: bool = False
     may_mark: bool = False
     """Whether the node may write a marker for `FolderAnswer.own`."""
+    server: str = ""
+    """The host to which the folder was bound."""
+    claim: Claim = Claim.NONE
+    new_server: str = ""
+    """Not empty: do not look, but note that a user has bound the folder to this host."""
+
+
+def ticket_request(number: int, folder: BoundFolder, server: Server) -> AskFolder:
+    """The request for a ticket, to a node of `server`."""
+    return AskFolder(number, folder.identity, wants_ticket=True, server=folder.server, claim=server.claim)
 
 
 class FolderAnswer(Struct, tag=57):
@@ -93,7 +164,8 @@ def refusal(folder: BoundFolder, answer: FolderAnswer) -> str:
         return f"the folder {folder} is not served: {answer.problem}"
     return (
         f"the folder {folder} is not there, or is not the one with which the run was submitted; see that its disk is "
-        "mounted, and that the user of the node may read it"
+        "mounted, and that the user of the node may read it; if you have replaced the folder, type on that host: "
+        + rebind_command(folder.place)
     )
 
 

@@ -52,6 +52,41 @@ class PoolOffer(Struct, tag=86):
     is_paused: bool = False
 
 
+class HostPath(NamedTuple):
+    """A folder of a host. Nodes report it as its `str()`."""
+
+    host: str
+    path: str
+
+    @classmethod
+    def parse(cls, text: str) -> "HostPath":
+        """The inverse of `str()`."""
+        path, _, host = text.rpartition(" on ")
+        return cls(host, path)
+
+    def contains(self, other: "HostPath") -> bool:
+        """Whether the other folder is this one, or below it."""
+        return self.host == other.host and f"{other.path}/".startswith(f"{self.path.rstrip('/')}/")
+
+    def __str__(self) -> str:
+        return f"{self.path} on {self.host}"
+
+
+class FolderClaims(NamedTuple):
+    """The folders of renamed and replaced hosts that a node serves in their place (`folders.server_of`)."""
+
+    view: str
+    """A digest of its kernel and its mount namespace. Nodes with the same view have the same files."""
+    names: tuple[str, ...] = ()
+    """The present and former names of its host, except those that another host has too."""
+    is_only_host: bool = False
+    """Whether no other host can join the mesh, so that every other name is a former one."""
+    rebound: tuple[HostPath, ...] = ()
+    """The folders that users have bound to this host."""
+    missing: tuple[HostPath, ...] = ()
+    """The folders that it would claim, but does not have."""
+
+
 class Endpoints(NamedTuple):
     """Several addresses, of which a connection uses the first at which `node` answers. `str()` is the main one."""
 
@@ -114,6 +149,8 @@ class Member(Struct, tag=46):
     """The limits of the mesh for which it gets permits, each as in `Limit.text`."""
     notifies: bool = False
     """Whether the node has recipients for notifications about the mesh (`core/mesh_health.py`)."""
+    folder_claims: FolderClaims | None = None
+    """None: it serves only the very folders to which runs were bound."""
 
     @property
     def addresses(self) -> tuple[str, ...]:

@@ -143,6 +143,7 @@ class Topic(Enum):
     OLD_VERSIONS = "old_versions"
     OWN_COPY = "own_copy"
     EXCLUDED = "excluded"
+    REPLACED_HOST = "replaced_host"
     PACKAGES = "packages"
     """From an owner: the packages of a node differ from the submitter's."""
     HOSTS = "hosts"

@@ -15,7 +15,7 @@ from functools import partial
 
 from meshflow.protocol.folders import AskFolder, FolderAnswer, FolderIdentity, ServerReport, Ticket
 from meshflow.protocol.structs import from_line, replace, to_line
-from meshflow.system.folder_identity import MARKER, identify, sees
+from meshflow.system.folder_identity import MARKER, find_replacement, identify, sees
 from meshflow.values.channel import Channel
 from meshflow.values.ticket_port import TicketPort
 from meshflow.volumes.folder_session import FolderSession
@@ -36,13 +36,13 @@ class FileServer:
         """Begin to answer a request."""
         if self._looks[ask.identity.path] < _MAX_LOOKS:
             self._looks[ask.identity.path] += 1
-            _in_thread(lambda: self._loop.call_soon_threadsafe(self._answer, asker, ask, _look(ask)))
+            _in_thread(lambda: self._loop.call_soon_threadsafe(self._answer, asker, ask, *_look(ask)))
 
-    def _answer(self, asker: str, ask: AskFolder, answer: FolderAnswer) -> None:
+    def _answer(self, asker: str, ask: AskFolder, answer: FolderAnswer, served: FolderIdentity | None) -> None:
         self._looks -= Counter([ask.identity.path])
-        if ask.wants_ticket and answer.is_same:
+        if ask.wants_ticket and served is not None:
             try:
-                answer = replace(answer, ticket=Ticket("", *self._port.admit(partial(self._connected, ask.identity))))
+                answer = replace(answer, ticket=Ticket("", *self._port.admit(partial(self._connected, served))))
             except OSError as problem:
                 answer = replace(answer, problem=f"it cannot open a port: {problem}")
         print(to_line(ServerReport(self._connection_count, asker, answer)), flush=True)
@@ -62,9 +62,11 @@ class FileServer:
         print(to_line(ServerReport(self._connection_count)), flush=True)
 
 
-def _look(ask: AskFolder) -> FolderAnswer:
+def _look(ask: AskFolder) -> tuple[FolderAnswer, FolderIdentity | None]:
+    """The answer, and the folder that a ticket would be for."""
     own = None if ask.wants_ticket else identify(os.fsdecode(ask.identity.path), MARKER if ask.may_mark else "")
-    return FolderAnswer(ask.number, sees(ask.identity), own)
+    served = ask.identity if sees(ask.identity) else find_replacement(ask.identity, ask.claim)
+    return FolderAnswer(ask.number, served is not None, own), served
 
 
 def _in_thread(function: Callable[[], object]) -> None:

@@ -40,6 +40,11 @@ def mark_of(path: Path) -> Path:
     return path.with_name(path.name + ".host")
 
 
+def former_mark_of(path: Path) -> Path:
+    """The file with the name that the host of `path` had before its last rename."""
+    return path.with_name(path.name + ".host.former")
+
+
 def _mark(path: Path, own: str) -> str:
     """The mark of the file. If it has none, it gets `own`."""
     link = mark_of(path)
@@ -58,9 +63,12 @@ def _claim_own_disk(path: Path) -> bool:
     with suppress(OSError):  # A folder that is only read needs no mark, and a link is not followed.
         fileno = os.open(mark_of(path), os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
         with open(fileno, "r+b") as file:
-            if file.read() != name:
+            former = file.read()
+            if former != name:
                 os.pwrite(fileno, name, 0)
                 file.truncate(len(name))
+                if former:
+                    former_mark_of(path).write_bytes(former)
     return not os.path.islink(mark_of(path))
 
 

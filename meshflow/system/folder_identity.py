@@ -14,7 +14,8 @@ import time
 from contextlib import suppress
 from functools import cache
 
-from meshflow.protocol.folders import FolderIdentity
+from meshflow.ids import short_digest
+from meshflow.protocol.folders import Claim, FolderIdentity
 from meshflow.protocol.structs import replace
 from meshflow.system import control_groups, file_systems
 
@@ -28,6 +29,9 @@ _INODE_MASK = 2**63 - 1
 
 _MAX_ROOT_INODE = 1024
 """The top folders of different disks have the same small inode numbers."""
+
+_ROOT_INODES = (1, 2, 128, 256)
+"""Those of tmpfs, ext4, XFS and Btrfs."""
 
 
 def identify(folder: str, marker: str = "") -> FolderIdentity | None:
@@ -82,6 +86,36 @@ def sees(identity: FolderIdentity, *, is_new: bool = False) -> bool:
     return is_same_inode and (
         is_same_host or found.st_ino > _MAX_ROOT_INODE or found.st_ctime_ns == identity.changed_ns
     )
+
+
+def find_replacement(identity: FolderIdentity, claim: Claim) -> FolderIdentity | None:
+    """The folder that a host with this claim uses in place of the identified one. None: the host has no such folder,
+    or what it has may be the mount point of a missing disk."""
+    folder = os.fsdecode(identity.path)
+    own = identify(folder) if claim else None
+    if own is None or (identity.marker and _has_token(identity)):
+        return own
+    if claim is Claim.CHOSEN:
+        return own if identity.is_empty or not identity.boot or _has_files(folder) else None
+    is_unmounted = (own.boot, own.mount_namespace) == (identity.boot, identity.mount_namespace)
+    was_mount_point = identity.inode in _ROOT_INODES and own.inode != identity.inode and not os.path.ismount(folder)
+    if (own.host == identity.host and (is_unmounted or was_mount_point)) or (own.is_local and not identity.is_local):
+        return None
+    return own if _has_files(folder) else None
+
+
+def _has_files(folder: str) -> bool:
+    """A mount point may have hidden files, and empty folders that a program has made."""
+    for _, folders, files in os.walk(folder):
+        folders[:] = [name for name in folders if not name.startswith(".")]
+        if any(not name.startswith(".") for name in files):
+            return True
+    return False
+
+
+def own_view() -> str:
+    """See `FolderClaims.view`."""
+    return short_digest(f"{_boot()} {_mount_namespace()}".encode())[:12]
 
 
 def _append(path: str, token: bytes, folder_mode: int) -> int:

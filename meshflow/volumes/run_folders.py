@@ -3,6 +3,7 @@
 `Storage` looks here to choose its backend. Tasks, the dry run and `debug` set `active`.
 """
 
+import os
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, NamedTuple
@@ -10,7 +11,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from meshflow.dependencies.check import ON_DISK, View
 from meshflow.dependencies.observer import observer
 from meshflow.protocol.dependencies import ABSENT, POSSIBLE, Dependency, Kind
-from meshflow.protocol.folders import BoundFolder
+from meshflow.protocol.folders import BoundFolder, Server
 from meshflow.system.platforms import IS_LINUX
 from meshflow.volumes.errors import VolumeFailed
 from meshflow.volumes.keys import covering
@@ -25,6 +26,8 @@ class FolderAccess(NamedTuple):
     open_link: "Callable[[BoundFolder], ServerLink]"
     inspect: Callable[[str, Sequence[Dependency]], Mapping[Dependency, str]] | None = None
     """For a client: the states of files and variables on a host. A task looks at the programs of its own host."""
+    find_server: Callable[[BoundFolder], Server] | None = None
+    """For a task, which uses the folder of its host directly if that host has replaced the server."""
 
 
 class RunFolders:
@@ -32,6 +35,8 @@ class RunFolders:
 
     def __init__(self, folders: Sequence[BoundFolder], access: FolderAccess) -> None:
         self.folders = folders
+        self.replacements: dict[BoundFolder, str] = {}
+        """The folders whose hosts were renamed or replaced, each with its present host."""
         self._access = access
         self._by_path = {folder.path: folder for folder in folders}
         self._links: dict[str, ServerLink | None] = {}
@@ -50,10 +55,17 @@ class RunFolders:
 
     def _new_link(self, folder: BoundFolder) -> "ServerLink | None":
         if IS_LINUX:
-            from meshflow.system.folder_identity import sees
+            from meshflow.system.folder_identity import find_replacement, sees
 
             if sees(folder.identity):
                 return None
+            if self._access.find_server:
+                server = self._access.find_server(folder)
+                if server.host == os.uname().nodename and find_replacement(folder.identity, server.claim):
+                    self.replacements[folder] = server.host
+                    return None
+                if server.host != folder.server:
+                    self.replacements[folder] = server.host
         return self._access.open_link(folder)
 
     @property
@@ -117,6 +129,8 @@ class RunFolders:
     def look_again(self) -> None:
         """Forget which folders this host sees, because a disk may be unmounted between two tasks."""
         self._links = {path: link for path, link in self._links.items() if link}
+        if self.replacements:
+            self.replacements = {each: host for each, host in self.replacements.items() if each.path in self._links}
         self._inputs = {}
 
     @property

@@ -3,7 +3,7 @@
 import pytest
 
 from meshflow.core.dispatch.constraints import Constraints, PackageGrades, match, requirements
-from meshflow.protocol.member import NO_DISK, Member
+from meshflow.protocol.member import NO_DISK, HostPath, Member
 from meshflow.protocol.software import Grade
 from meshflow.protocol.waits import Mismatch
 
@@ -28,7 +28,7 @@ def graded(used=(), **grades):
         (requirements("task"), {"is_draining": True}, Mismatch.DRAINING),
         (requirements("task", at_most_once=True), {"lifetime_s": 60}, Mismatch.LIFETIME),
         (requirements("task", "gpus=1"), {"resources": "cpus=4"}, Mismatch.RESOURCES),
-        (Constraints("task", folders=(("down", "/lab"),), without_folders=("odd",)), {}, Mismatch.FOLDER),
+        (Constraints("task", folders=(HostPath("down", "/lab"),), without_folders=("odd",)), {}, Mismatch.FOLDER),
         (requirements("task"), {"ailment": NO_DISK}, Mismatch.UNHEALTHY),
         (Constraints("task", packages=graded(odd=Grade.OTHER)), {}, Mismatch.PACKAGES),
         (Constraints("task", avoided=(("odd-host", 1),)), {}, Mismatch.AVOIDED),

@@ -1,6 +1,8 @@
 """A project on one of three hosts that share no disk. The store is on another host than the project."""
 
 import os
+import re
+import shlex
 import shutil
 import subprocess
 
@@ -365,3 +367,54 @@ def outliving(name: str):
     finally:
         home.start()
         home.await_ready()
+
+
+GATED = """
+copy = ShellTask("copy", "cat data > out", inputs=["data"], outputs=["out"], queue="other")
+@workflow
+def flow():
+    copy(after=wait_for("go"))
+"""
+
+
+def test_a_renamed_host_serves_its_open_run(mesh, project):
+    project.write({"flow.py": GATED, "data": "current"})
+    project.write({"data": "outdated"}, host="other")
+    project.meshflow("submit", "./flow.py")
+    project.hosts["home"].run("hostname", "renamed")
+    try:
+        eventually(
+            lambda: '"renamed"' in project.meshflow("nodes", "-o", "json", host="other"), "the new name is known"
+        )
+        project.meshflow("send", "@last", "go", "yes", host="other")
+        project.meshflow("logs", "--follow", host="other")
+        assert "on home, now on renamed" in project.meshflow("status", "@last", host="other")
+    finally:
+        project.hosts["home"].run("hostname", "home")
+        eventually(
+            lambda: '"renamed"' not in project.meshflow("nodes", "-o", "json", host="other"), "the old name is known"
+        )
+    assert project.files()["out"] == "current"
+
+
+def test_a_copy_is_used_only_after_the_command_that_explain_gives(mesh, project):
+    project.write({"flow.py": GATED, "data": "lost"})
+    project.write({"data": "outdated"}, host="other")
+    project.write({"data": "restored"}, host="store")
+    project.meshflow("submit", "./flow.py")
+    assert "home still has a node" in project.meshflow("rebind", ".", "--from", "home", host="store", code=2)
+    home = mesh.nodes[1]
+    home.kill()
+    try:
+        project.meshflow("send", "@last", "go", "yes", host="store")
+
+        def advice():
+            return re.search("meshflow (rebind .*)", project.meshflow("explain", host="store", code=None))
+
+        project.meshflow(*shlex.split(eventually(advice, "the step waits")[1]), host="store")
+        project.meshflow("logs", "--follow", host="store")
+    finally:
+        home.start()
+        home.await_ready()
+    assert project.files("store")["out"] == "restored"
+    assert project.files("other") == {"data": "outdated"}

@@ -1,12 +1,14 @@
 """Whether a host sees the very same folder. The other host is this one, with an identity from another kernel."""
 
 import shutil
+import socket
 
 import pytest
 
+from meshflow.protocol.folders import Claim
 from meshflow.protocol.structs import replace
 from meshflow.system import file_systems
-from meshflow.system.folder_identity import MARKER, identify, sees
+from meshflow.system.folder_identity import MARKER, find_replacement, identify, sees
 
 
 @pytest.fixture
@@ -65,3 +67,36 @@ def test_after_a_reboot_a_host_tells_its_folder_from_the_mount_point(folder):
     (empty := folder.with_name("empty")).mkdir()
     replace_by(folder, empty)
     assert not sees(identity)
+
+
+@pytest.mark.parametrize(
+    ("kept", "changes", "least_claim"),
+    [
+        ("raw/data", {}, Claim.INHERITED),
+        (MARKER, {}, Claim.INHERITED),
+        ("raw/data", {"host": socket.gethostname()}, Claim.INHERITED),
+        ("raw/data", {"host": socket.gethostname(), "inode": 2}, Claim.CHOSEN),
+        ("raw/data", {"is_local": False}, Claim.CHOSEN),
+        (".hidden", {"is_empty": True}, Claim.CHOSEN),
+        (".hidden", {}, None),
+    ],
+)
+def test_a_restored_folder_needs_a_claim_and_a_possible_mount_point_a_user(folder, kept, changes, least_claim):
+    (folder / "raw").mkdir()
+    (folder / "raw/data").touch()
+    (folder / ".hidden").touch()
+    identity = of_other_host(folder, **changes)
+    replace_by(folder, shutil.copytree(folder, folder.with_name("copy")))
+    for name in {"raw/data", ".hidden", MARKER} - {kept}:
+        (folder / name).unlink()
+    assert next((claim for claim in Claim if find_replacement(identity, claim)), None) is least_claim
+
+
+@pytest.mark.usefixtures("network_disk")
+def test_a_token_that_nfs_has_lost_only_makes_its_host_serve_the_folder(folder):
+    (folder / "data").touch()
+    own = identify(str(folder), MARKER)
+    (folder / MARKER).write_bytes(b"other's!")  # Two hosts have appended at one offset.
+    assert not sees(replace(own, host="lab1", boot="other", booted_at=1.0))
+    assert sees(own)
+    assert find_replacement(replace(own, boot="before a reboot"), Claim.INHERITED)

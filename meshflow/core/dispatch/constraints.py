@@ -6,12 +6,13 @@ The exception is a better node that is being restarted, for which the job waits 
 """
 
 import math
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import lru_cache
 from typing import NamedTuple
 
 from meshflow.ids import NodeId
-from meshflow.protocol.member import Member, common_ailment
+from meshflow.protocol.folders import serving_nodes
+from meshflow.protocol.member import HostPath, Member, common_ailment
 from meshflow.protocol.resources import BUILT_IN, DURATION, amounts_of, borrows, declared, lacking, total_of
 from meshflow.protocol.software import Grade
 from meshflow.protocol.waits import Mismatch
@@ -64,15 +65,17 @@ class Constraints(NamedTuple):
     """Where this very job has failed."""
     exclusions: Exclusions | None = None
     """Where other jobs of its kind fail; None: nowhere so far."""
-    folders: tuple[tuple[str, str], ...] = ()
-    """For each folder of its run: the serving host, and the folder in words."""
+    folders: tuple[HostPath, ...] = ()
+    """The folders of its run, with the hosts to which they were bound."""
     without_folders: tuple[NodeId, ...] = ()
     """The nodes that are known to need these hosts."""
 
-    def unserved_folder(self, members: Iterable[Member]) -> str:
+    def unserved_folder(self, members: Collection[Member]) -> str:
         """One of the `folders` whose host is down or draining; empty: there is none."""
-        hosts = {each.host for each in members if not (each.is_draining or each.is_keeper)}
-        return next((folder for host, folder in self.folders if host not in hosts), "")
+        for folder in self.folders:
+            if all(each.is_draining for each in serving_nodes(folder, members)):
+                return str(folder)
+        return ""
 
     @property
     def queue_option(self) -> str:

@@ -40,7 +40,7 @@ from meshflow.errors import UsageError
 from meshflow.ids import NodeId
 from meshflow.moved import former_names
 from meshflow.protocol.effects import Effect, Send, SendTo
-from meshflow.protocol.member import Member, PoolOffer, Status
+from meshflow.protocol.member import FolderClaims, Member, PoolOffer, Status
 from meshflow.protocol.messages import (
     Gossip,
     MembershipMessage,
@@ -109,6 +109,7 @@ class MemberFields(TypedDict, total=False):
     pools: tuple[PoolOffer, ...]
     ailment: str
     limits: tuple[str, ...]
+    folder_claims: FolderClaims | None
 
 
 @former_names(heard_from="note_contact")

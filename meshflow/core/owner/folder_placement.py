@@ -9,6 +9,7 @@ from meshflow.core.dispatch.dispatch import Dispatcher
 from meshflow.core.dispatch.host_faults import History
 from meshflow.core.run.dagrun import DagRun
 from meshflow.ids import NO_NODE, NodeId
+from meshflow.protocol.folders import server_of, serving_nodes
 from meshflow.protocol.graph import LOADER
 
 RETURN_DELAY_S = 1.0
@@ -26,6 +27,7 @@ class FolderPlacement:
     def __init__(self, fold: DagRun, dispatcher: Dispatcher) -> None:
         self._fold, self._dispatcher = fold, dispatcher
         self._folders = fold.spec.folders
+        self._places = tuple([folder.place for folder in self._folders])
         self.is_loader = fold.spec.name == LOADER
         """Whether the dag runs the script of a schedule, which may read the folders."""
         self._lacking: dict[str, tuple[NodeId, ...]] = {}
@@ -45,13 +47,13 @@ class FolderPlacement:
         spec = self._fold.tasks.shapes[task]
         if not (spec.has_files or spec.is_builtin or kind in self._lacking):
             return constraints
-        servers = tuple([(folder.server, str(folder)) for folder in self._folders])
-        return constraints._replace(folders=servers, without_folders=self._lacking.get(kind, ()))
+        return constraints._replace(folders=self._places, without_folders=self._lacking.get(kind, ()))
 
     def after_failure(self, avoided: Avoided, history: History) -> Avoided:
         """The constraint `avoided` after a fault of a host. The task may need the folder itself, which a further host
         would lack too, so the servers come next."""
-        servers = {folder.server for folder in self._folders if folder.identity.is_local}
+        members = self._dispatcher.members.values()
+        servers = {server_of(folder.place, members).host for folder in self._folders if folder.identity.is_local}
         if not history or not history[-1].is_excused or any(each.host in servers for each in history):
             return avoided
         return (*avoided, *[(server, -1) for server in sorted(servers)])
@@ -86,6 +88,6 @@ class FolderPlacement:
         if self._members is not self._dispatcher.members:
             self._members = members = self._dispatcher.members
             local = [folder for folder in self._folders if folder.identity.is_local]
-            servers = [each for each in members.values() if any(folder.is_served_by(each) for folder in local)]
+            servers = [each for folder in local for each in serving_nodes(folder.place, members.values())]
             self._server = max(servers, key=lambda each: each.slots).id if servers else NO_NODE
         return self._server

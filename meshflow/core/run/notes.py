@@ -63,6 +63,10 @@ WORDINGS = {
         "tasks have used the project's path on the own disks of other hosts: ",
         "unless this is meant, declare such files in inputs= and outputs=, and use their labels or relative paths",
     ),
+    Topic.REPLACED_HOST: Wording(
+        "tasks have used the folder of a renamed or replaced host: ",
+        "if the folder was restored from a copy, check that its files are current",
+    ),
     Topic.VERSIONS: Wording("kept results were made with ", "to make them again, add --remake (remake=True)"),
     Topic.UNDECLARED: Wording(
         "traced commands have read undeclared files, such as ", "without trace, only inputs are sure to count"

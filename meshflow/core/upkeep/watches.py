@@ -20,7 +20,8 @@ from meshflow.core.dispatch.placement import owner_of
 from meshflow.core.reasons import Reason
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.catalog import Entry, Recurring
-from meshflow.protocol.member import Member, with_fallback_queues
+from meshflow.protocol.folders import server_of
+from meshflow.protocol.member import HostPath, Member, with_fallback_queues
 from meshflow.protocol.records import WatchStatus
 
 EXISTING = "watch/existing"
@@ -96,7 +97,7 @@ def watcher_of(entry: Entry[Recurring], alive: Sequence[Member]) -> NodeId | Non
     if watch is None or not entry.is_active:
         return None
     able = [each for each in with_fallback_queues(alive) if entry.value.queue in each.queues and each.may_own]
-    near = [each for each in able if each.host == watch.host]
+    near = server_of(HostPath(watch.host, watch.folder), alive).nodes(able)
     return owner_of(entry.id, [each.id for each in near or able]) if able else None
 
 

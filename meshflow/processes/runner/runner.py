@@ -553,6 +553,8 @@ class TaskRunner:
             outcome = Outcome(Cause.RAISED, format_message(raised))
         if trace is not None:
             outcome = outcome.with_notes(trace.report())
+        if run_folders.active and run_folders.active.replacements:
+            outcome = outcome.with_notes(task_folders.replacement_notes())
         # The slices create plain strings, because a name may be of a class that extends str, such as an enumeration.
         limit = None if action.limit is None else tuple([name[:] for name in action.limit_names or ()])
         length = 0 if type(job) is InstanceJob else returned_length(action.data)

@@ -9,7 +9,8 @@ from meshflow.errors import MeshflowError
 from meshflow.models.task import BaseTask
 from meshflow.processes.runner.node_link import NodeLink
 from meshflow.protocol.dependencies import decode
-from meshflow.protocol.folders import OPEN_FOLDER, BoundFolder, Ticket
+from meshflow.protocol.folders import FIND_SERVER, OPEN_FOLDER, BoundFolder, Server, Ticket
+from meshflow.protocol.outcomes import Note, Topic
 from meshflow.protocol.structs import from_line, to_line
 from meshflow.volumes import run_folders
 from meshflow.volumes.errors import VolumeFailed
@@ -31,9 +32,8 @@ def begin_job(folders: tuple[BoundFolder, ...], node: NodeLink) -> None:
         return
     if run_folders.active is not None:
         run_folders.active.close()
-    run_folders.active = (
-        RunFolders(folders, FolderAccess(link_opener(partial(_await_ticket, node)))) if folders else None
-    )
+    access = FolderAccess(link_opener(partial(_await_ticket, node)), find_server=partial(_find_server, node))
+    run_folders.active = RunFolders(folders, access) if folders else None
 
 
 def end_job(node: NodeLink) -> None:
@@ -72,6 +72,20 @@ def check_absolute_paths(record: bytes) -> None:
     if active is None or not record or active.sees_all:
         return
     active.check_used(decode(record).dependencies)
+
+
+def replacement_notes() -> list[Note]:
+    """A note for each folder of the job that is not the very folder to which its run was bound."""
+    replacements = run_folders.active.replacements if run_folders.active else {}
+    return [Note(Topic.REPLACED_HOST, f"{folder}, now on {host}") for folder, host in replacements.items()]
+
+
+def _find_server(node: NodeLink, folder: BoundFolder) -> Server:
+    with suppress(MeshflowError):  # A process that the task has forked cannot ask.
+        line = node.ask_node(FIND_SERVER, folder.place._asdict())
+        if isinstance(line, bytes):
+            return from_line(line, Server)
+    return Server(folder.server)
 
 
 def _await_ticket(node: NodeLink, folder: BoundFolder) -> Ticket:

@@ -9,7 +9,16 @@ from functools import partial
 from meshflow.errors import MeshflowError
 from meshflow.network.address import Address, parse_address
 from meshflow.protocol.dependencies import Dependency
-from meshflow.protocol.folders import AskFolder, BoundFolder, FolderAnswer, FolderIdentity, Ticket, refusal
+from meshflow.protocol.folders import (
+    AskFolder,
+    BoundFolder,
+    FolderAnswer,
+    FolderIdentity,
+    Ticket,
+    refusal,
+    server_of,
+    ticket_request,
+)
 from meshflow.session.connection.inspection import ask, ask_hosts
 from meshflow.session.connection.mesh import Mesh
 from meshflow.volumes.errors import VolumeFailed
@@ -34,9 +43,10 @@ def ticket_for(mesh: Mesh, folder: BoundFolder) -> Ticket:
         VolumeFailed: no node serves the folder now.
     """
     problem = f"the folder {folder} cannot be reached, because no node of {folder.server} answers"
-    for member in filter(folder.is_served_by, mesh.living()):
+    server = server_of(folder.place, mesh.living())
+    for member in server.nodes(mesh.living()):
         with suppress(MeshflowError), closing(mesh.dial(member.destination)) as link:
-            answer = ask(link, lambda number: AskFolder(number, folder.identity, wants_ticket=True), _ANSWER_S)
+            answer = ask(link, lambda number: ticket_request(number, folder, server), _ANSWER_S)
             if isinstance(answer, FolderAnswer) and answer.ticket is not None:
                 return _forwarded(mesh, answer.ticket._replace(host=parse_address(link.address).host))
             if isinstance(answer, FolderAnswer):

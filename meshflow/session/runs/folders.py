@@ -19,7 +19,7 @@ from meshflow.core.dispatch.constraints import match, requirements
 from meshflow.errors import UsageError
 from meshflow.packing.folder_uses import FolderUse
 from meshflow.packing.submission import Submission
-from meshflow.protocol.folders import AskFolder, BoundFolder, FolderAnswer, FolderIdentity
+from meshflow.protocol.folders import AskFolder, BoundFolder, FolderAnswer, FolderIdentity, serving_nodes
 from meshflow.protocol.graph import WorkflowSpec
 from meshflow.protocol.member import Member
 from meshflow.protocol.structs import replace
@@ -102,6 +102,9 @@ class _Search:
     def folder(self, *, is_submitter: bool) -> BoundFolder | None:
         """The folder for a first run; None: the path stays unbound."""
         if not is_submitter and not self._nodes_on(self._origin):
+            successors = serving_nodes(BoundFolder(self._unseen, self._origin).place, self._nodes)
+            if successors and self._identify_on(successors[0].host) is None and not self._is_project:
+                return None
             own = self._identify_here()  # A copy on this host must not stand in for the folder of the origin.
             return BoundFolder(self._unseen if own is None or own.is_local else own, self._origin)
         own = self._identify_here() if is_submitter else self._identify_on(self._origin)
@@ -133,13 +136,14 @@ class _Search:
         most of the present nodes serve too, so that a script which reads nothing does not depend on one host.
         """
         (use,), (able,) = self._uses, self._able_nodes
-        if any(map(folder.is_served_by, able)):
+        servers = serving_nodes(folder.place, self._nodes)
+        if any(each in servers for each in able):
             return use.queue
         if not folder.identity.is_local:
             asked = [*{each.host: each for each in able}.values()][:_MAX_ASKED]
             if all(answer.is_same for answer in self._ask(asked, folder.identity).values()):
                 return use.queue
-        served = {queue for each in self._nodes if folder.is_served_by(each) and each.slots for queue in each.queues}
+        served = {queue for each in servers if each.slots for queue in each.queues}
         return max(
             sorted(served),
             key=lambda queue: (queue in task_queues, sum(queue in each.queues for each in able)),
@@ -151,6 +155,8 @@ class _Search:
         replacement. A laptop may have another name by now."""
         before = earlier.identity
         if not self._nodes_on(earlier.server):
+            if serving_nodes(earlier.place, self._nodes):
+                return earlier  # The successor checks its folder for each step.
             own = self._identify_here() if self._nodes_on(socket.gethostname()) else None
             is_renamed = own and (own.device, own.inode) == (before.device, before.inode) and self._has_token(before)
             return BoundFolder(own, own.host) if own and is_renamed else earlier

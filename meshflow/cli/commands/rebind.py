@@ -1,0 +1,25 @@
+"""`meshflow rebind`: lets runs and schedules use the folder of another host."""
+
+import os
+
+import click
+
+from meshflow.cli.base import command, echo, load_config, mesh_options
+
+
+@command("rebind")
+@click.argument("folder")
+@click.option("--from", "former", required=True, metavar="HOST", help="The host that had the folder, and is gone.")
+@click.option("--to", "host", metavar="HOST", help="The host that has the folder now.  [default: this host]")
+@mesh_options
+def rebind(folder: str, former: str, host: str | None) -> None:
+    """Let the runs and schedules that used FOLDER on a host that is gone use the same path on another host.
+
+    Restore the files there first. This includes the folders below FOLDER, and holds until the former host returns.
+    """
+    from meshflow.client.client import Client
+    from meshflow.session.runs.rebinding import rebind_folder
+
+    path = os.path.normpath(folder).replace(os.sep, "/") if folder.startswith("/") else os.path.abspath(folder)
+    with Client(load_config()) as client:
+        echo(f"runs and schedules now use {rebind_folder(client.mesh, path, former, host)}")
