@@ -43,7 +43,9 @@ def shortfall(
     """`nodes` are the names and resources of those that serve the queue. None: one of them fits, or the jobs of one of
     the `pools` do. `limits` are as in `Member`."""
     amounts = amounts_of(needs)
+    of_node = dict(amounts)
     for limit in map(limit_of, limits):
+        of_node.pop(limit.name, None)  # Every node gets permits for the limits of the mesh.
         if 0 < limit.concurrency < (count := amounts.get(limit.name, 0)):
             rate = f" --rate {limit.rate}" if limit.starts else ""
             text = f"needs {limit.name}={count}, but the limit of the mesh is {limit.concurrency}"
@@ -53,7 +55,7 @@ def shortfall(
     missing = [(lacking(amounts, amounts_of(has)), name, amounts_of(has)) for name, has in nodes if has]
     if not all(names for names, _, _ in missing):
         return None
-    fix = _node_command(needs, queue)
+    fix = _node_command(of_node, queue)
     of_pools = tuple(f"{pool.name}-" for pool in pools if queue in pool.queues)
     missing = [each for each in missing if not each[1].startswith(of_pools)]  # Their pool stands for them.
     if not missing:
@@ -102,10 +104,8 @@ def _similar(name: str, offered: list[str]) -> str:
     return f"; did you mean {' or '.join(map(repr, close))}?" if close else ""
 
 
-def _node_command(needs: str, queue: str) -> str:
-    return shlex.join(
-        ["meshflow", "node", *([] if queue == "task" else ["--queues", queue]), *_node_options(amounts_of(needs))]
-    )
+def _node_command(amounts: Amounts, queue: str) -> str:
+    return shlex.join(["meshflow", "node", *([] if queue == "task" else ["--queues", queue]), *_node_options(amounts)])
 
 
 def _pool_advice(pool: PoolOffer, lacks: Amounts) -> str:

@@ -114,6 +114,22 @@ class NodeSupervisor:
             print(line, file=log)
 
 
+def adopt_limits(limits: list[tuple[int, tuple[int, int]]]) -> list[str]:
+    """Set the shell's resource limits, as far as this process may. Returns a warning for each lower soft limit."""
+    warnings = []
+    for kind, (soft, hard) in limits:
+        try:
+            resource.setrlimit(kind, (soft, hard))
+        except ValueError:  # The hard limit of the service is lower.
+            highest = resource.getrlimit(kind)[1]
+            is_too_high = soft == resource.RLIM_INFINITY or soft > highest
+            resource.setrlimit(kind, (highest if is_too_high else soft, highest))
+            if is_too_high:
+                name = min(key for key, value in vars(resource).items() if key.startswith("RLIMIT_") and value == kind)
+                warnings.append(f"systemd allows only {name}={highest}, which is less than your shell has")
+    return warnings
+
+
 def _run_service(folder: Path) -> None:
     """A service inherits nothing from the shell. If the service cannot become like the shell, it starts no node."""
     launch = json.loads((folder / "launch").read_text())
@@ -124,12 +140,10 @@ def _run_service(folder: Path) -> None:
     os.umask(launch["umask"])
     os.sched_setaffinity(0, launch["cpus"])
     os.setpriority(os.PRIO_PROCESS, 0, launch["nice"])
-    for kind, (soft, hard) in launch["limits"]:
-        try:
-            resource.setrlimit(kind, (soft, hard))
-        except ValueError:  # The hard limit of the service is lower.
-            resource.setrlimit(kind, (soft, resource.getrlimit(kind)[1]))
-    NodeSupervisor(launch, folder / "started").run()
+    supervisor = NodeSupervisor(launch, folder / "started")
+    for warning in adopt_limits(launch["limits"]):
+        supervisor._log(warning)
+    supervisor.run()
     time.sleep(_FIRST_PAUSE_S)  # `up` may not have read yet that a node was started.
     shutil.rmtree(folder, ignore_errors=True)
 

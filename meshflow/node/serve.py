@@ -232,8 +232,7 @@ async def _serve(options: NodeOptions, share: Share, opened: ExitStack) -> int:
     toward = [str(parse_address(options.toward, 0)), *seeds] if options.toward else seeds
     toward = toward and [*map(str, addresses_to_try(toward))]
     transport = Transport(me, key, str(bind), limits, advertise=options.advertise or "", toward=toward, others=others)
-    resources = share.capacity.text(options.slots, loop.time())
-    member = _member(options, transport, resources)
+    member = _member(options, transport, share.capacity.text(options.slots, loop.time()))
     member = replace(member, store_id=store_id, lifetime_s=share.lifetime_s, **locator.member_fields())
     claims = None if member.is_guest else _claim_tracker(options, ring)
     member = replace(member, folder_claims=claims.claims if claims else None)

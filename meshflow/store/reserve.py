@@ -60,17 +60,21 @@ class Reserve:
             return growth_bytes + OPENING_BYTES <= self._size_bytes()
         return False
 
-    def release(self, size_bytes: int = MAX_BYTES) -> None:
-        """Give this much space to the file system, until `restore`."""
+    def release(self, size_bytes: int = MAX_BYTES) -> int:
+        """Give this much space to the file system, until `restore`. Returns how much there was to give."""
         with suppress(OSError):
             size = self._size_bytes()
             self._covered_bytes, self._before_bytes = 0, max(self._before_bytes, size)
             os.truncate(self.path, max(0, size - size_bytes))
+            return min(size, size_bytes)
+        return 0
 
     def restore(self) -> None:
         """Take the released space back, as far as that space is free."""
         with suppress(OSError):
-            self._allocate(min(self._before_bytes, self._room_bytes()))
+            wanted = min(self._before_bytes, self._room_bytes())
+            for size in range(self._size_bytes(), wanted, OPENING_BYTES):  # A quota may allow only a part.
+                self._allocate(min(size + OPENING_BYTES, wanted))
 
     def _size_bytes(self) -> int:
         return self.path.stat().st_size if self.path.exists() else 0

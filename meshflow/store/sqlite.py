@@ -128,6 +128,10 @@ class SqliteStore:
                 try:
                     return self._write(asks)
                 except StoreFull:
+                    self.close()
+                    if not _is_cleanup(asks):
+                        self._reserve.restore()
+                        raise
                     return self._write_on_full_disk(asks)
         except BaseException as problem:
             # After any error, closing ends the transaction. The next batch begins with the current state of the file.
@@ -149,15 +153,13 @@ class SqliteStore:
         return answers
 
     def _write_on_full_disk(self, asks: Asks) -> list[list[Answer]]:
-        """Perform removals with the space of the reserve. Raises StoreFull for other writes."""
-        self.close()
+        """Perform removals with the space of the reserve."""
         try:
-            if not _is_cleanup(asks):
-                raise disk_full(self._path)
-            self._reserve.release()
+            has_quota = free_bytes(self._path) >= MAX_BYTES  # The free space then says nothing.
+            released_bytes = self._reserve.release()
             session = self._open_session()
             session.checkpoint()
-            session.removals.room_bytes = free_bytes(self._path)
+            session.removals.room_bytes = released_bytes if has_quota else free_bytes(self._path)
             answers = session.write(asks)
             session.checkpoint()
             return answers
@@ -218,13 +220,14 @@ class SqliteStore:
         return self._session
 
     def _connect(self) -> "_Session":
-        if needs_reserve := is_exhausted(self._path):
-            self._reserve.release(OPENING_BYTES)
+        if not is_exhausted(self._path):
+            with suppress(StoreFull):  # A quota does not show in the free space.
+                return _Session(connect(self._path, self._busy_s), self._log_inode(), self._path)
+        self._reserve.release(OPENING_BYTES)
         try:
             return _Session(connect(self._path, self._busy_s), self._log_inode(), self._path)
         finally:
-            if needs_reserve:
-                self._reserve.restore()
+            self._reserve.restore()
 
     def _log_inode(self) -> int:
         """The inode of the write-ahead log; 0: there is none."""

@@ -77,6 +77,8 @@ _MAX_WAL_BYTES = 64 * 1024 * 1024
 
 _CORRUPT = 11, 26  # SQLITE_CORRUPT, SQLITE_NOTADB
 _FULL = 13, 4874  # SQLITE_FULL, SQLITE_IOERR_SHMSIZE
+_WRITE_FAILED = 778, 1034  # SQLITE_IOERR_WRITE, SQLITE_IOERR_FSYNC
+"""SQLite reports an exceeded quota like a broken disk. On NFS, the error may come only with the sync."""
 _BLOCKED = 5, 6, 15  # SQLITE_BUSY, SQLITE_LOCKED, SQLITE_PROTOCOL
 _ADVICE = {
     5: "another process has been writing to it for too long",  # SQLITE_BUSY
@@ -97,6 +99,8 @@ def store_error(path: Path, problem: sqlite3.Error) -> StoreError:
         )
     if getattr(problem, "sqlite_errorcode", 0) in _FULL:
         return disk_full(path)
+    if getattr(problem, "sqlite_errorcode", 0) in _WRITE_FAILED:
+        return disk_full(path, "your quota is used up, or the disk reports an error")
     if str(problem).startswith("no such table"):
         return _moved(path)
     if isinstance(problem, sqlite3.OperationalError):
@@ -105,10 +109,10 @@ def store_error(path: Path, problem: sqlite3.Error) -> StoreError:
     return StoreError(f"the store {path} refused a request: {problem}")
 
 
-def disk_full(path: Path) -> StoreFull:
+def disk_full(path: Path, reason: str = "the disk is full") -> StoreFull:
     """The error of a store whose disk is full."""
     return StoreFull(
-        f"the store {path} cannot be used now: the disk is full; make room, or remove old runs: meshflow gc --keep 10"
+        f"the store {path} cannot be used now: {reason}; make room, or remove old runs: meshflow gc --keep 10"
     )
 
 

@@ -18,6 +18,7 @@ from meshflow.ids import short_digest
 from meshflow.protocol.folders import Claim, FolderIdentity
 from meshflow.protocol.structs import replace
 from meshflow.system import control_groups, file_systems
+from meshflow.system.git_ignore import hide_from_git
 
 MARKER = ".meshflow/identity"
 
@@ -57,6 +58,8 @@ def identify(folder: str, marker: str = "") -> FolderIdentity | None:
         token = os.urandom(_TOKEN_BYTES)
         with suppress(OSError):
             offset = _append(f"{folder}/{marker}", token, stat.S_IMODE(found.st_mode))
+            if marker == MARKER:
+                hide_from_git(os.path.dirname(f"{folder}/{marker}"))
             return replace(identity, marker=marker, offset=offset, token=token)
     return identity
 

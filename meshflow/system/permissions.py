@@ -19,13 +19,25 @@ def with_own_umask(mode: int, other_umask: int) -> int:
     return _requested(mode) & ~current_umask() if mode == _requested(mode) & ~other_umask else mode
 
 
-def inherit(path: str, folder: str) -> None:
+def acl_of(path: str) -> bytes:
+    """The ACL of a file; empty: it has none."""
+    with suppress(OSError):
+        return os.getxattr(path, _ACCESS_ACL)
+    return b""
+
+
+def inherit(path: str, folder: str, replaced_acl: bytes = b"") -> None:
     """Prepare a new file for its move into `folder`. A group or a mode that its program has set stays. File systems
-    without groups or ACLs, and groups of which this user is no member, are no error."""
+    without groups or ACLs, and groups of which this user is no member, are no error. `replaced_acl` is that of the file
+    which the new one replaces."""
     with suppress(OSError):
         group = _group_in(folder)
         if group != os.stat(path).st_gid == _group_in(os.path.dirname(path)):
             os.chown(path, -1, group)
+    if replaced_acl:
+        with suppress(OSError):
+            _keep_acl(path, replaced_acl)
+            return
     with suppress(OSError):
         acl = os.getxattr(folder, _DEFAULT_ACL)
         mode = stat.S_IMODE(os.stat(path).st_mode)
@@ -38,6 +50,14 @@ def inherit(path: str, folder: str) -> None:
         os.getxattr(os.path.dirname(path), _DEFAULT_ACL)  # The file has inherited an ACL that `folder` does not give.
         os.removexattr(path, _ACCESS_ACL)
         os.chmod(path, stat.S_IMODE(os.stat(path).st_mode) & ~current_umask())
+
+
+def _keep_acl(path: str, acl: bytes) -> None:
+    """As if the program had written into the old file. Whether the file is executable depends on the new file."""
+    mode = stat.S_IMODE(os.stat(path).st_mode)
+    is_usual = mode == _requested(mode) & ~current_umask() or (acl_of(path) and mode & stat.S_IRGRP)
+    os.setxattr(path, _ACCESS_ACL, acl)
+    os.chmod(path, (os.stat(path).st_mode & 0o666) | (mode & 0o111) if is_usual else mode)
 
 
 def _requested(mode: int) -> int:

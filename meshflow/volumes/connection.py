@@ -15,6 +15,7 @@ from meshflow.dependencies.states import status, status_of
 from meshflow.errors import MeshflowError
 from meshflow.pickling import pickler
 from meshflow.protocol.dependencies import Dependency, Kind
+from meshflow.system.git_ignore import hide_from_git
 from meshflow.system.platforms import IS_LINUX, IS_WINDOWS, NeedsLinux
 from meshflow.volumes import diversion, listing
 from meshflow.volumes.errors import FileChanged, MissingFile, VolumeFailed
@@ -313,6 +314,8 @@ class Connection:
             os.mkdir(folder)
             with suppress(OSError):  # Not every filesystem has permissions.
                 os.chmod(folder, S_IMODE(status(f"{self._top}/").st_mode) | S_IRWXU)
+            if parent == self._top:
+                hide_from_git(folder)
 
     def _missing(self, key: str) -> MissingFile:
         hint = spelling_hint(key)

@@ -218,14 +218,16 @@ class Uploads(FileStates):
 
     def _put_in_place(self, draft: Draft) -> None:
         ref, path = draft.ref, self._path(draft.ref.key)
+        replaced_acl = b""
         if self._may_exist(path) and (sha256 := self.checksum(ref.key)) is not None:
             self._confirm_attempt()
+            replaced_acl = permissions.acl_of(path) if self._is_local else b""
             if sha256 != ref.sha256 or not self._is_local:
                 self._archive(path, sha256)
         else:
             self._make_folder(path)
         if self._is_local:
-            permissions.inherit(draft.path, os.path.dirname(path))
+            permissions.inherit(draft.path, os.path.dirname(path), replaced_acl)
         mark = self._mark(draft.path)
         try:
             self._fs.mv(draft.path, path)

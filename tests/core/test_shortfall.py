@@ -2,7 +2,8 @@
 
 import pytest
 
-from meshflow.core.shortfall import kept_by_parent
+from meshflow.core.shortfall import kept_by_parent, shortfall_among
+from meshflow.protocol.limits import Limit
 from tests.core.builders import ANN, BOB, member
 
 LARGE, SMALL = member(ANN, resources="cpus=2 memory=300 detector=1"), member(BOB, resources="cpus=2 memory=100")
@@ -20,3 +21,9 @@ LARGE, SMALL = member(ANN, resources="cpus=2 memory=300 detector=1"), member(BOB
 )
 def test_call_is_blocked_only_if_no_node_has_room_beside_its_parent(needs, granted, kept):
     assert kept_by_parent(needs, "task", granted, [LARGE, SMALL]) == kept
+
+
+@pytest.mark.parametrize(("queue", "options"), [("unserved", "--queues unserved "), ("task", "")])
+def test_advised_node_does_not_offer_limit_of_mesh(queue, options):
+    node = member(ANN, resources="cpus=2", limits=(Limit(2, 0, 0.0, "archive").text,))
+    assert shortfall_among("archive=1 detector=1", queue, [node]).fix == f"meshflow node {options}--offers detector=1"

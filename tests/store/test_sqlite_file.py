@@ -9,8 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from meshflow.errors import StoreError, StoreUnavailable
+from meshflow.errors import StoreError, StoreFull, StoreUnavailable
 from meshflow.ids import RunId
+from meshflow.protocol.catalog import CONTENTS
 from meshflow.protocol.records import Batch
 from meshflow.protocol.requests import (
     Append,
@@ -19,9 +20,10 @@ from meshflow.protocol.requests import (
     LoadRun,
     PutBlob,
     ReadLog,
+    RemoveRun,
 )
 from meshflow.store import sqlite_file
-from meshflow.store.sqlite import SqliteStore
+from meshflow.store.sqlite import SqliteStore, _Session
 from tests.patience import PATIENCE_S
 from tests.store.another_program import change, rows
 from tests.store.contract_base import OTHER, RUN, ask, create
@@ -290,3 +292,25 @@ def test_commits_survive_deletion_of_wal_file(path: Path) -> None:
     found = SqliteStore(path)
     assert [ask(found, LoadRun(run)) is not None for run in (RUN, OTHER, THIRD)] == [True] * 3
     found.close()
+
+
+def test_removal_gets_the_reserve_under_a_quota(
+    store: SqliteStore, path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ask(store, CONTENTS.put(RUN, "ended", None, 1.0))
+    reserve = Path(f"{path}.reserve")
+    write = _Session.write
+
+    def write_within_quota(session, asks):
+        if reserve.stat().st_size:
+            problem = sqlite3.OperationalError("disk I/O error")
+            problem.sqlite_errorcode = sqlite3.SQLITE_IOERR_WRITE
+            raise problem
+        return write(session, asks)
+
+    monkeypatch.setattr(_Session, "write", write_within_quota)
+    with pytest.raises(StoreFull, match="quota"):
+        ask(store, PutBlob(RUN, "key", b"1"))
+    ask(store, RemoveRun(RUN))
+    assert ask(store, LoadRun(RUN)) is None
+    assert reserve.stat().st_size

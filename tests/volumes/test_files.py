@@ -118,7 +118,7 @@ def test_draft_is_invisible_and_discard_leaves_nothing(make_volume: MakeVolume, 
     draft = storage.upload(tmp_path / "source", "docs/a", "bytes")
     assert storage.keys_below("docs/") == []
     storage.discard(draft)
-    assert storage.keys_below(".meshflow/") == []
+    assert {*storage.keys_below(".meshflow/")} <= {".meshflow/.gitignore"}
 
 
 def test_a_half_written_file_is_never_visible(volume: Volume, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -134,7 +134,7 @@ def test_a_half_written_file_is_never_visible(volume: Volume, tmp_path: Path, mo
     with pytest.raises(VolumeFailed, match=r"volume 'disk' .* cannot be written to for 'a\.txt': .* No space left"):
         save_file("new one", "a.txt", volume)
     assert load_file(ref) == (tmp_path / "a.txt").read_text() == "old"
-    assert storage.keys_below(".meshflow/") == []
+    assert {*storage.keys_below(".meshflow/")} <= {".meshflow/.gitignore"}
 
 
 def test_a_directory_is_no_file_and_is_not_replaced(make_volume: MakeVolume, tmp_path: Path) -> None:

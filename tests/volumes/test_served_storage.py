@@ -96,7 +96,7 @@ def test_only_the_volume_and_the_declared_inputs_are_served(served, top, tmp_pat
 def test_a_full_disk_leaves_no_part_of_an_output(served, top):
     with pytest.raises(VolumeFailed, match="cannot be written to for 'large'"):
         draft(served, "large", bytes(3 * MAX_BYTES))
-    assert [path.name for path in top.rglob("*") if path.is_file()] == ["identity"]
+    assert sorted(path.name for path in top.rglob("*") if path.is_file()) == [".gitignore", "identity"]
     assert served.publish(draft(served, "small", b"x")).size == 1
 
 
@@ -108,7 +108,10 @@ def test_an_upload_that_is_killed_leaves_nothing(served, top, monkeypatch):
     monkeypatch.setattr(Channel, "end_pieces", die)
     with pytest.raises(KeyboardInterrupt):
         draft(served, "out", b"half")
-    eventually(lambda: [path.name for path in top.rglob("*") if path.is_file()] == ["identity"], "the draft is gone")
+    eventually(
+        lambda: sorted(path.name for path in top.rglob("*") if path.is_file()) == [".gitignore", "identity"],
+        "the draft is gone",
+    )
 
 
 def test_drafts_are_sent_again_after_their_connection_broke(served, top):
@@ -185,3 +188,26 @@ def test_a_forked_process_opens_its_own_connection(served):
         served._link._pid = os.getppid()
         served.exists("a")
         assert served._link._channel is not inherited
+
+
+@pytest.mark.parametrize("is_served", [False, True])
+def test_a_replaced_output_keeps_its_own_acl(served, top, is_served):
+    entries = [(0x01, 6, -1), (0x02, 6, 4321), (0x04, 0, -1), (0x10, 6, -1), (0x20, 0, -1)]
+    acl = struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *each) for each in entries)
+    (top / "table").write_bytes(b"old")
+    try:
+        os.setxattr(top / "table", "system.posix_acl_access", acl)
+    except OSError:
+        pytest.skip("this file system has no ACLs")
+    storage = served if is_served else Storage(served.volume)
+    storage.publish_all([draft(storage, "table", b"new")])
+    assert (top / "table").read_bytes() == b"new"
+    assert os.getxattr(top / "table", "system.posix_acl_access") == acl
+
+
+def test_a_submission_and_a_first_write_both_hide_the_reserved_folder_from_git(tmp_path):
+    for name in ("submitted", "written"):
+        (tmp_path / name).mkdir()
+    identify(str(tmp_path / "submitted"), MARKER)
+    Storage(Volume("lab", str(tmp_path / "written"))).check_writable()
+    assert [each.read_text() for each in tmp_path.glob("*/.meshflow/.gitignore")] == ["*\n"] * 2

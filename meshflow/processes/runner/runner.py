@@ -544,17 +544,15 @@ class TaskRunner:
         del data
         observer.record_versions(() if entry is None else [_python_parts(task)])
         record = observer.end()
-        if job.folders:
-            task_folders.check_absolute_paths(record)
-        self._has_signalled = client.has_signalled
         state, outcome = _COMPLETED, PLAIN
+        if job.folders:
+            outcome = task_folders.check_attempt(record)
+        self._has_signalled = client.has_signalled
         if raised is not None:
             state = State.STOPPED if isinstance(raised, StopTask) else State.ABORTED
             outcome = Outcome(Cause.RAISED, format_message(raised))
         if trace is not None:
             outcome = outcome.with_notes(trace.report())
-        if run_folders.active and run_folders.active.replacements:
-            outcome = outcome.with_notes(task_folders.replacement_notes())
         # The slices create plain strings, because a name may be of a class that extends str, such as an enumeration.
         limit = None if action.limit is None else tuple([name[:] for name in action.limit_names or ()])
         length = 0 if type(job) is InstanceJob else returned_length(action.data)

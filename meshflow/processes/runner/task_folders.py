@@ -10,7 +10,7 @@ from meshflow.models.task import BaseTask
 from meshflow.processes.runner.node_link import NodeLink
 from meshflow.protocol.dependencies import decode
 from meshflow.protocol.folders import FIND_SERVER, OPEN_FOLDER, BoundFolder, Server, Ticket
-from meshflow.protocol.outcomes import Note, Topic
+from meshflow.protocol.outcomes import PLAIN, Note, Outcome, Topic
 from meshflow.protocol.structs import from_line, to_line
 from meshflow.volumes import run_folders
 from meshflow.volumes.errors import VolumeFailed
@@ -62,22 +62,20 @@ def can_start(task: BaseTask, node: NodeLink) -> bool:
     return True
 
 
-def check_absolute_paths(record: bytes) -> None:
-    """A task that names a served file by its absolute path gets whatever this host has there.
+def check_attempt(record: bytes) -> Outcome:
+    """The outcome of a completed attempt, with a note for each folder whose host was renamed or replaced.
 
     Raises:
-        VolumeFailed: that was not the file of the run. This is the host's fault, so the task moves on.
+        VolumeFailed: the task has named a served file by its absolute path, and this host has another file there. This
+            is the host's fault, so the task moves on.
     """
     active = run_folders.active
-    if active is None or not record or active.sees_all:
-        return
-    active.check_used(decode(record).dependencies)
-
-
-def replacement_notes() -> list[Note]:
-    """A note for each folder of the job that is not the very folder to which its run was bound."""
-    replacements = run_folders.active.replacements if run_folders.active else {}
-    return [Note(Topic.REPLACED_HOST, f"{folder}, now on {host}") for folder, host in replacements.items()]
+    if active is not None and record and not active.sees_all:
+        active.check_used(decode(record).dependencies)
+    if active is None or not active.replacements:
+        return PLAIN
+    places = [f"{folder}, now on {host}" for folder, host in active.replacements.items()]
+    return PLAIN.with_notes([Note(Topic.REPLACED_HOST, each) for each in places])
 
 
 def _find_server(node: NodeLink, folder: BoundFolder) -> Server:
