@@ -289,7 +289,8 @@ class Node:
                 return pass_on(self.membership, sender, message)
             case _:
                 self._jobs_at = now
-                self.membership.note_contact(sender, now)
+                if not isinstance(message, Owned):  # A deaf owner repeats it for each run, and must not seem healthy.
+                    self.membership.note_contact(sender, now)
                 self._callers.note_contact(sender, now)
                 return self._handle_work(sender, message, now)
 

@@ -10,7 +10,7 @@ from meshflow.protocol.member import NO_DISK, NO_LINK, SLOW_INPUT, STARVED, Memb
 from meshflow.protocol.outcome_adapter import note_entry, read_outcome
 from meshflow.protocol.outcomes import Note, Topic
 from meshflow.protocol.records import State, Stop, TaskEnded
-from meshflow.testing.sim.checks import check_all, log_of
+from meshflow.testing.sim.checks import alive_in_view, check_all, log_of
 from meshflow.testing.sim.cluster import Cluster
 from meshflow.testing.sim.programs import Program, define, workflow
 from meshflow.testing.sim.workloads import flat
@@ -271,6 +271,19 @@ def test_a_stopping_run_gives_up_a_stuck_task_unless_it_may_run_only_once(at_mos
     cluster.run_until_final(15.0)
     assert cluster.record(run).state is (State.RUNNING if at_most_once else State.STOPPED)
     assert starts(cluster).total() == 1
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_deaf_owner_of_many_runs_does_not_stay_alive_by_asking_for_their_attempts(seed):
+    cluster = Cluster(seed)
+    owner = cluster.add_node(queues=("workflow", "dag"))
+    workers = [cluster.add_node(queues=("task",), slots=8) for _ in range(2)]
+    cluster.run(1.0)
+    for _ in range(6):
+        cluster.submit(*flat(2, 60.0))
+        cluster.run(0.15)
+    cluster.network.cut(workers, [owner])
+    assert cluster.run(15.0, lambda: owner not in alive_in_view(cluster, workers[0]))
 
 
 def test_nodes_go_on_working_if_most_of_them_ail():
