@@ -1,6 +1,6 @@
 """The checks can fail: variants, each with one safeguard taken out, are caught by seeds that pass with it in.
 
-`test_faults.py` plays the same seeds with all safeguards in.
+`test_faults.py` plays the same seeds with all safeguards in, and with further runs that call tasks.
 """
 
 from collections.abc import Sequence
@@ -57,7 +57,7 @@ def caught(store: type[CarelessStore] | None = None, *, claims: bool = False, tr
     for seed in VARIED:
         given: Store | None = store(claims=claims) if store is not None else None
         try:
-            Simulation(Scenario(seed, trouble=trouble), given).run()
+            Simulation(Scenario(seed, trouble=trouble, callers=0), given).run()
         except Violation as violation:
             return violation
     raise AssertionError(f"not caught within {len(VARIED)} seeds")

@@ -15,7 +15,7 @@ Invariants:
 7. The owner hears of a stuck attempt once it has stood still for a fifth of its time. So a short hitch does not cost
    hours of work.
 8. A node that wakes up from a long stop returns the jobs that have waited here or in its sockets. Their owners may have
-   given them to other nodes long ago.
+   given them to other nodes long ago. Until then, it grants no credit and reserves nothing.
 
 `credit.py` decides how much credit each owner gets, and `bookings.py` which jobs with needs the node takes.
 """
@@ -391,7 +391,7 @@ class Worker:
             self._return_waiting()
         if self._is_overfull:
             effects += self._shed_jobs()
-        if self.bookings.is_active:
+        if self.bookings.is_active and self._waking_until is None:
             effects += self._book(now)
         slots = self._slots
         effects += self._fill(max(0, slots), now)
@@ -420,7 +420,7 @@ class Worker:
         grant_at = self._credit.deadline() if self._waking_until is None else self._waking_until
         due = min(self._holding_at, grant_at, self._signals.deadline())
         due = min(due, self._lookups.deadline(), self.callers.deadline())
-        if self.bookings.is_active:
+        if self.bookings.is_active and self._waking_until is None:
             due = min(due, self.bookings.deadline(), self._plain_until if self._plain_until > -math.inf else due)
         if self._has_surplus:
             stale_s = self._stale_s

@@ -197,6 +197,8 @@ class Tasks:
             return
 
         def fetched(blobs: dict[str, bytes]) -> None:
+            if any(value.holder and value.blob in blobs for value in values):
+                self._core.inventory.note_fetched(job.attempt.run, self._world.clock.now)
             if job.attempt not in self._fetching:
                 return
             del self._fetching[job.attempt]
@@ -210,8 +212,6 @@ class Tasks:
                 self._core.reported(Returned(job.attempt, lacks=missing), self._world.clock.now)
             else:
                 self._waiting[job.attempt] = (job, code, blobs)
-                if any(value.holder for value in values):
-                    self._core.inventory.note_fetched(job.attempt.run, self._world.clock.now)
                 self._fill()
             self._flush()
 
