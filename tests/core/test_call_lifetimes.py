@@ -201,3 +201,19 @@ def test_the_context_of_a_wait_covers_the_calls_and_results_before_it(change):
         return run.fold.value_waits[CHILD + 2].context
 
     assert context() == context() != context(**change)
+
+
+@pytest.mark.parametrize("has_new_owner", [False, True])
+@pytest.mark.parametrize("was_orphaned", [False, True])
+def test_a_caller_whose_node_comes_back_has_the_same_waits_as_before(was_orphaned, has_new_owner):
+    values = [SentValue("ok", "1", False)]
+    run = running(call("wait", wait_name="ok"))
+    if was_orphaned:
+        restart(run)
+    run.owner.liveness.node_gone(ANN)
+    assert not read_inbox(run, values, 0.0)
+    assert run.owner.liveness.node_back(ANN, 0.0)
+    run.settle()
+    if has_new_owner:
+        run.take_over()
+    assert len(read_inbox(run, values if has_new_owner else [], 0.0)) == (0 if was_orphaned else 1)

@@ -47,8 +47,8 @@ def drop_rows(original, *arguments):
     return replace(answer, ends=tuple(replace(end, values=end.values[:1]) for end in answer.ends))
 
 
-def repeat_failed_calls_after_a_loss(original, self, task):
-    original(self, task)
+def repeat_failed_calls_after_a_loss(original, self, task, *lost_attempt):
+    original(self, task, *lost_attempt)
     self.supersede_failed(task)
 
 

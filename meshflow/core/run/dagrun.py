@@ -399,10 +399,16 @@ class DagRun(TaskGraph):
                 states[task] = running
                 if attempts[task] < attempt:
                     attempts[task] = attempt
-                elif (task, node) in self.lost_on and task not in self.started_on:  # Its node has come back with it.
-                    del self.lost_on[task, node]
-                    self.losses[task] -= 1
+                elif task not in self.started_on:
+                    self._undo_loss(task, attempt, node)
                 self.started_on[task] = where
+
+    def _undo_loss(self, task: int, attempt: int, node: NodeId) -> None:
+        """A node has come back with an attempt that was declared lost."""
+        self.calls.undo_restart(task, attempt)
+        if (task, node) in self.lost_on:
+            del self.lost_on[task, node]
+            self.losses[task] -= 1
 
     def _end(self, entry: TaskEnded) -> Step:
         task = entry.task
@@ -493,7 +499,7 @@ class DagRun(TaskGraph):
         return True
 
     def _await_retry(self, entry: TaskEnded, node: NodeId) -> None:
-        self.calls.note_restart(entry.task)
+        self.calls.note_restart(entry.task, entry.attempt if entry.state is State.LOST else None)
         cause = read_outcome(entry).cause
         if cause is Cause.INTERRUPTED:
             self.resumes[entry.task] += 1

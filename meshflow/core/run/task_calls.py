@@ -7,7 +7,8 @@ Invariants:
 1. A caller has at most one call with each key, apart from superseded calls.
 2. A call ends when all its tasks and their instances have ended. The order of these ends follows from the log.
 3. After a failed attempt of the caller, its failed calls are superseded, unless they have `at_most_once`.
-4. When a caller must start again, its calls are *orphaned*. An open call stays so until the new attempt finds it.
+4. When a caller must start again, its calls are *orphaned*. An open call stays so until the new attempt finds it, or
+   until the lost attempt comes back with its node.
 """
 
 from collections import Counter
@@ -98,6 +99,8 @@ class Caller(Struct, frozen=False):
     first_attempt: int = 0
     """The attempt that has made the first call."""
     restarts: int = 0
+    lost_attempt: int | None = None
+    """The attempt whose loss has caused the last restart; None: there was another cause."""
     superseded_keys: dict[str, None] = field(default_factory=dict)
     unrepeatable_lent: str = ""
     """`Call.lent` of a call with `at_most_once`, or with such a call below it."""
@@ -122,7 +125,7 @@ class TaskCalls:
         self.records: dict[int, tuple[float, bytes, tuple[str, ...]]] = {}
         """For each ended called task with dependencies: the time of its end, its record, and its temporary outputs."""
         self.revision = 0
-        """Grows when an orphaned call is found, and when a caller ends."""
+        """Grows when an orphaned call is found, and when a caller ends or comes back."""
         self.renewed: dict[int, None] = {}
         """The roots below which a task has made a result, instead of keeping one from before a retry."""
         self._replayed: dict[int, None] = {}
@@ -175,11 +178,20 @@ class TaskCalls:
         """Whether only earlier attempts of its caller have made the call (invariant 4)."""
         return call.restarts < self.callers[call.caller].restarts
 
-    def note_restart(self, task: int) -> None:
+    def note_restart(self, task: int, lost_attempt: int | None = None) -> None:
         """Any task of the run must start again."""
         if task in self.callers:
             self.callers[task].restarts += 1
+            self.callers[task].lost_attempt = lost_attempt
             self.changed[task] = None
+
+    def undo_restart(self, task: int, attempt: int) -> None:
+        """An attempt at any task goes on after all, and so it will not make its calls again."""
+        caller = self.callers.get(task)
+        if caller is not None and caller.lost_attempt == attempt:
+            caller.restarts -= 1
+            caller.lost_attempt = None
+            self.revision += 1
 
     def note_event(self, task: int, event: str) -> None:
         """The log has this `Noted.call_event` for the call of a task."""
