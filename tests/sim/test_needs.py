@@ -242,3 +242,18 @@ def test_users_share_the_slots_whatever_their_needs_and_priorities(nodes: int, a
     cluster.run(12.0)
     least = 0.25 if anns == bobs and nodes > 1 else 0.35  # An owner names only one user for equal needs.
     assert least < len(started(cluster, "bob")) / len(started(cluster, "")) < 0.65
+
+
+def test_a_node_that_wakes_up_reserves_nothing_until_it_starts_jobs_again() -> None:
+    """Otherwise it would send jobs to itself and return them, possibly in an endless loop."""
+    cluster = mesh(slots=2)
+    (node,) = cluster.nodes.values()
+    cluster.add_node(queues=("other",))
+    cluster.run(1.0)
+    submit(cluster, "wide", Program(1.0), 8, needs="cpus=2")
+    cluster.run(1.5)
+    node.pause()
+    cluster.run(10.0)
+    node.resume()
+    assert cluster.run_until_final(30.0)
+    assert [each.attempt.attempt for each in started(cluster, "wide")] == [1] * 8
