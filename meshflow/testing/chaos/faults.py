@@ -244,7 +244,8 @@ def _drop(
 def _send_probes(host: Host, peer: Host | None = None) -> None:
     """Send packets between the host and another (None: the experiment), both ways, so that there are some to drop."""
     host.host.run(sys.executable, "-c", _PROBE, peer.ip if peer else SWITCH)
-    run(*(peer.prefix if peer else ()), sys.executable, "-c", _PROBE, host.ip)
+    run_on_peer = peer.host.run if peer else run
+    run_on_peer(sys.executable, "-c", _PROBE, host.ip)
 
 
 def _link_down(host: Host) -> _Pair:
