@@ -125,3 +125,11 @@ def test_mirror_that_has_missed_a_write_is_never_used(history):
     history.perform = unavailable
     with pytest.raises(StoreUnavailable):
         store.perform(READS)
+
+
+@pytest.mark.parametrize(("room", "is_kept"), [(100_000_000, True), (50_000_000, False)])
+def test_value_stays_in_the_history_while_the_log_keeps_its_room(history, tmp_path, monkeypatch, room, is_kept):
+    monkeypatch.setattr(overflow, "free_bytes", lambda path: 10**10 if path == tmp_path else room)
+    with closing(overflow.OverflowStore(history, tmp_path / "history", tmp_path)) as store:
+        assert [store.perform([each])[0] for each in WRITES + READS] == expected()
+        assert (store.lacks_values, store.has_moved) == (not is_kept, False)

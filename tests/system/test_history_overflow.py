@@ -4,6 +4,7 @@ import pickle
 
 import pytest
 
+from meshflow.store.value_files import RESERVED_BYTES
 from tests.system.test_run_history import ok, states
 from tests.system.test_value_files import SIZE, disk  # noqa: F401
 
@@ -49,14 +50,14 @@ def run(host, size, *arguments):
 
 def test_history_keeps_the_run_without_the_values_that_do_not_fit(host):
     for _ in range(2):  # The second run must not take the missing value for a cached result.
-        assert "without some large results" in run(host, 2 * SIZE)
+        assert "without some large results" in run(host, RESERVED_BYTES // 2 + SIZE)
     assert states(host) == ["completed"] * 2
     assert "making" in ok(host, "logs")
     assert "had no room" in host.cli("result").stderr
     assert "note" not in run(host, 100_000)
 
 
-@pytest.mark.parametrize(("left", "listed"), [(100_000, [[], ["cancelled"]]), (40_000_000, [[]])])
+@pytest.mark.parametrize(("left", "listed"), [(100_000, [[], ["cancelled"]]), (20_000_000, [[]])])
 def test_run_goes_on_when_its_own_task_fills_the_disk(host, disk, left, listed):  # noqa: F811
     note = run(host, 100_000, f"filler={disk}/filler", f"left={left}")
     assert "is not kept" in note

@@ -46,7 +46,7 @@ from meshflow.store.sqlite import SqliteStore
 from meshflow.store.value_files import RESERVED_BYTES
 from meshflow.values.large_values import INLINE_BYTES
 
-_LEFT_BYTES = 64 * 1024 * 1024
+_LEFT_BYTES = 32 * 1024 * 1024
 """The runs move while the disk still has this room, which the user's programs and the removal of the runs need."""
 
 
@@ -138,14 +138,16 @@ class OverflowStore:
         return False
 
     def _is_too_large(self, blob: PutBlob) -> bool:
-        size_bytes = parts.bytes_from(blob.key) or len(blob.data)
-        is_value = is_generation(blob.run) or blob.key.startswith((*RESULT_PREFIXES, parts.DATA))
-        if not is_value or (size_bytes <= INLINE_BYTES and not parts.bytes_from(blob.key)):
+        if not (is_generation(blob.run) or blob.key.startswith((*RESULT_PREFIXES, parts.DATA))):
             return False
-        if self._was_full:
-            return True
+        if parts.bytes_from(blob.key):
+            needed_bytes = parts.bytes_from(blob.key) + RESERVED_BYTES  # Otherwise the history refuses the part.
+        elif len(blob.data) > INLINE_BYTES:
+            needed_bytes = 2 * (len(blob.data) + _LEFT_BYTES)  # The write-ahead log takes a second copy.
+        else:
+            return False
         room_bytes = free_bytes(self._path)
-        return room_bytes < size_bytes + RESERVED_BYTES and room_bytes + size_bytes < free_bytes(self._folder)
+        return self._was_full or (room_bytes < needed_bytes and room_bytes + len(blob.data) < free_bytes(self._folder))
 
     def _answer_for_blob(self, request: Request) -> Answer:
         match request:
