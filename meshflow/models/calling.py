@@ -69,9 +69,9 @@ def callable_or_inspected_in_tasks(entry: F) -> F:
         if use is Use.UNKNOWN:
             return _own_caller().call_or_defer(entry, arguments, keywords, frame.f_code)
         dag = entry(*arguments, **keywords)
-        if use is Use.NAME:
+        if use is Use.DOUBTFUL_DAG:
             _LOG.warning(
-                "workflow %r was not started, because only its name is read; to run it, use .result()", dag.name
+                "workflow %r was only inspected, and not started; to run it, write WORKFLOW(...).result()", dag.name
             )
         return dag
 

@@ -23,8 +23,8 @@ class Use(Enum):
 
     DAG = auto()
     HANDLE = auto()
-    NAME = auto()
-    """It only reads `name`."""
+    DOUBTFUL_DAG = auto()
+    """It only reads `name`, or it returns the inspected value. Its author may expect a start."""
     UNKNOWN = auto()
     """It passes the value on, or uses it in both ways."""
 
@@ -42,11 +42,15 @@ def use_of_call(code: CodeType, offset: int) -> Use:
         return Use.UNKNOWN
 
     uses = set()
+    is_returned = False
     for instruction, consumer in pairwise(instructions):
         loaded = _loaded_variables(instruction)
         if variable in loaded:
             uses.add(_use_by(consumer) if loaded[-1] == variable else Use.UNKNOWN)
+            is_returned |= consumer.opname == "RETURN_VALUE"
     decisive = uses & {Use.DAG, Use.HANDLE} or uses
+    if is_returned and decisive == {Use.DAG}:
+        return Use.DOUBTFUL_DAG
     return decisive.pop() if len(decisive) == 1 else Use.UNKNOWN
 
 
@@ -73,7 +77,7 @@ def _use_by(instruction: dis.Instruction) -> Use:
         return Use.DAG
     if instruction.argval in ("result", "cancel"):
         return Use.HANDLE
-    return Use.NAME if instruction.argval == "name" else Use.UNKNOWN
+    return Use.DOUBTFUL_DAG if instruction.argval == "name" else Use.UNKNOWN
 
 
 def _assigned_variable(instruction: dis.Instruction) -> str | None:

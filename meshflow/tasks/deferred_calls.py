@@ -4,8 +4,9 @@ Such a call is packed at once, so it has the values of that moment. Its first us
 
 Invariants:
 1. A call that was inspected as a `Dag` never starts.
-2. The other calls start in their order, before the task starts or awaits any call. At the latest they start when the
-   task returns, unless the task has only inspected workflows.
+2. Until a call is inspected, the others start in their order when the task starts or awaits any call, or returns.
+   Afterwards, each starts only when it is used as a handle.
+3. If a call ends up neither inspected nor started, the task gets a warning.
 """
 
 import logging
@@ -31,7 +32,6 @@ class DeferredCalls:
         self._lock = threading.RLock()
         self._undecided: dict[DeferredCall, None] = {}
         self._has_inspected = False
-        self._has_started = False
 
     def add(self, start: Callable[[], CallHandle[Any]], make_dag: Callable[[], Dag]) -> "DeferredCall":
         """A new call, with the functions for its two meanings."""
@@ -41,25 +41,24 @@ class DeferredCalls:
         return call
 
     def note_inspected(self, call: "DeferredCall") -> None:
-        """The call no longer starts with the others."""
+        """The task has read an attribute that only a `Dag` has."""
         with self._lock:
             self._undecided.pop(call, None)
             self._has_inspected = True
 
-    def start(self, *more: "DeferredCall") -> None:
-        """Start all undecided calls, and these."""
+    def start(self, *used: "DeferredCall") -> None:
+        """Start the calls that are `used` as handles, after all others that show no sign of an inspection."""
         with self._lock:
-            self._has_started = True
-            for call in (*self._undecided, *more):
+            unread = [] if self._has_inspected else [call for call in self._undecided if not call._is_name_read]
+            for call in (*unread, *used):
                 self._undecided.pop(call, None)
                 call._become_handle()
 
     def finish(self) -> None:
         """The task has returned."""
-        if self._has_started or not self._has_inspected:
-            self.start()
-        elif self._undecided:
-            _LOG.warning("this task has only inspected workflows, so its unused calls of workflows were not started")
+        self.start()
+        if self._undecided:
+            _LOG.warning("this task inspects workflows, so it has not started those whose results it does not use")
 
 
 class DeferredCall(CallHandle[Any]):
@@ -71,6 +70,7 @@ class DeferredCall(CallHandle[Any]):
         self._make_dag = make_dag
         self._is_started = False
         self._is_inspected = False
+        self._is_name_read = False
 
     def _become_handle(self) -> None:
         if not self._is_started:
@@ -79,7 +79,6 @@ class DeferredCall(CallHandle[Any]):
 
     @cached_property
     def _dag(self) -> Dag:
-        self._deferred.note_inspected(self)
         return self._make_dag()
 
     @property  # type: ignore[misc]
@@ -90,6 +89,7 @@ class DeferredCall(CallHandle[Any]):
     @property
     def name(self) -> str:
         """The name of the dag, or after the start that of the task with the result."""
+        self._is_name_read = True
         return self._name if self._is_started else self._dag.name
 
     def __getattr__(self, name: str) -> Any:
@@ -99,6 +99,7 @@ class DeferredCall(CallHandle[Any]):
                     f"this workflow has started, so it has no {name!r}; inspect WORKFLOW.make_dag({{...}})"
                 )
             self._is_inspected = True
+            self._deferred.note_inspected(self)
             return getattr(self._dag, name)
         if name in _HANDLE_FIELDS:
             if self._is_inspected:
@@ -111,7 +112,8 @@ class DeferredCall(CallHandle[Any]):
         return super().__bool__() if self._is_started else True
 
     def __repr__(self) -> str:
-        return super().__repr__() if self._is_started else repr(self._make_dag())
+        return super().__repr__() if self._is_started else repr(self._dag)
 
     def __format__(self, spec: str) -> str:
+        self._is_name_read = True
         return super().__format__(spec) if self._is_started else format(self._dag, spec)

@@ -14,10 +14,10 @@ from meshflow.models.dag_uses import Use, use_of_call
     [
         ("return inner(1).tasks", Use.DAG),
         ("inner(n=1).check()", Use.DAG),
-        ("dag = inner(); dag.edges; return dag", Use.DAG),
+        ("dag = inner(); dag.edges; return dag", Use.DOUBTFUL_DAG),
         ("dag = inner(*()); return other, dag.tasks", Use.DAG),
         ("return isinstance(inner(), Dag)", Use.DAG),
-        ("dag = inner(); return dag.name", Use.NAME),
+        ("dag = inner(); return dag.name", Use.DOUBTFUL_DAG),
         ("inner()", Use.HANDLE),
         ("call = inner(); call.name; other.tasks; return call.result()", Use.HANDLE),
         ("call = inner(); return call, other.tasks", Use.UNKNOWN),

@@ -66,6 +66,11 @@ async def gathering(folder):
     return await asyncio.gather(*[nightly(folder, days) for days in PLAN.tasks])
 
 
+def calling_while_inspecting(folder):
+    dags = [nightly(folder, 1), nightly(folder, 2)]
+    return [task(lambda count: -count, name="minus")(len(each.tasks)).result() for each in dags]
+
+
 def both_meanings(folder):
     calls = [nightly(folder, 1), nightly(folder, 2)]
     describe(calls[0])
@@ -118,6 +123,7 @@ def test_inspection_gives_what_plain_python_gives_and_runs_nothing(run, tmp_path
         (polling, ("purge_2", 2), [1, 2]),
         (gathering, [1, 2], [1, 2]),
         (both_meanings, 2, [2]),
+        (calling_while_inspecting, [-1, -1], []),
     ],
 )
 def test_other_calls_run_once(run, tmp_path, function, result, purged):
