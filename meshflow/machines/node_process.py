@@ -377,12 +377,29 @@ def remove(folder: str, mesh: str, is_last: bool = False, keeps_roster: bool = F
             _remove_if_empty(runtime.parent)
         if is_last or not (_find(state, "up/*/*") or _find(state, "*.sqlite")):  # Otherwise hosts share the folder.
             shutil.rmtree(state / "code", ignore_errors=True)
+            if not _has_succeeded_a_host(state):
+                shutil.rmtree(state / "host-names", ignore_errors=True)
             for certificate in _find(state, "store-*.pem"):  # They open the replicas, and follow from the key.
                 with suppress(FileNotFoundError):
                     certificate.unlink()
     for parent in (state / "up" / "nodes", state / "up" / "hosts", state / "up", state, state.parent):
         _remove_if_empty(parent)
     return was_there
+
+
+def _has_succeeded_a_host(state: Path) -> bool:
+    """Whether stored runs may need the records of `node/host_history.py`, because of a rename or of `rebind`."""
+    local_names = set()
+    shared_names = set()
+    for path in _find(state, "host-names/*.json"):
+        with suppress(OSError, ValueError):
+            is_local, shared, rebound, *_ = json.loads(path.read_bytes())
+            if rebound:
+                return True
+            if is_local:
+                local_names.add(path.stem)
+            shared_names.update(shared)
+    return len(local_names - shared_names) > 1
 
 
 def _find(folder: Path, pattern: str) -> list[Path]:
