@@ -59,6 +59,7 @@ from meshflow.protocol.requests import CreateRun, GetBlob, GetField, LoadRun, Pu
 from meshflow.session.runs.creation import creation_requests, run_id_in_errors, save_code
 from meshflow.session.runs.data import fetcher, save_data
 from meshflow.session.runs.durable import has_calls
+from meshflow.session.runs.folders import copy_warning
 from meshflow.session.runs.handle import RunHandle
 from meshflow.session.runs.placement import placed_like
 from meshflow.sources.script import current_folder, find_script
@@ -359,6 +360,9 @@ class _Reloader:
         self.other_python = submitted.python if submitted.python != now.python else ""
         if submitted.path and not self._old.source:
             self._compare_with_program(submission, arguments.changed)
+        warning = copy_warning(self._client.mesh, spec, self._old.user) if spec and not is_dry else ""
+        if warning:
+            self.doubts += (warning,)
         return _revision(self._client, self._old, submission, self._new, arguments.changed)
 
     def _schedule_variables(self) -> Mapping[str, str]:

@@ -39,6 +39,8 @@ YAML_VALUE_ERRORS = (ValueError, TypeError, LookupError, AttributeError, Recursi
 _INT, FLOAT, _TEXT, _BOOL, _TIME, _NULL = (
     f"tag:yaml.org,2002:{x}" for x in ("int", "float", "str", "bool", "timestamp", "null")
 )
+_EQUALS_SIGN = "tag:yaml.org,2002:value"
+"""The tag of a plain `=` in YAML 1.1, which has no value in Python."""
 EXPONENT_FLOAT = re.compile(r"[-+]?\d+(\.\d*)?e[-+]?\d+", re.IGNORECASE)
 _NO_NUMBER = re.compile(r".*:|[-+]?(0[\d_]|(?!\d{1,3}(_\d{3})+(\.|$))\d+_)")
 
@@ -234,6 +236,8 @@ def _loader(form: Form) -> Any:
         def resolve(self, kind: Any, value: Any, implicit: Any) -> Any:
             """The tag of a node. For a plain scalar, `implicit` begins with True."""
             tag = super().resolve(kind, value, implicit)
+            if tag == _EQUALS_SIGN:
+                return _TEXT
             if tag == _TEXT and implicit[0] and EXPONENT_FLOAT.fullmatch(value):
                 return FLOAT
             return _TEXT if tag in (_INT, FLOAT) and _NO_NUMBER.match(value) else tag

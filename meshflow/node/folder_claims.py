@@ -29,6 +29,7 @@ class ClaimTracker:
         self.checks: dict[HostPath, AskFolder] = {}
         """Requests for the node's own file server, to be repeated once a second."""
         self._missing: set[HostPath] = set()
+        self._returned: tuple[HostPath, ...] = ()
         self._last_number = 0
 
     @property
@@ -36,7 +37,8 @@ class ClaimTracker:
         """What the node gossips."""
         history = self._history
         is_only_host = not self._admits_hosts() and not history.shared_names
-        return FolderClaims(self._view, history.own_names, is_only_host, history.rebound, tuple(sorted(self._missing)))
+        missing = tuple(sorted(self._missing))
+        return FolderClaims(self._view, history.own_names, is_only_host, history.rebound, missing, self._returned)
 
     def observe(self, own_host: str, senders: Iterable[Member]) -> None:
         """This host now has this name, and these members have sent messages."""
@@ -54,6 +56,7 @@ class ClaimTracker:
             history.save()
         if host != history.name and any(each.host == host for each in history.rebound):
             log_problem(f"{host} is back, so its runs and schedules use its folders again, and not those of this host")
+            self._returned += tuple(each for each in history.rebound if each.host == host)
             history.rebound = tuple(each for each in history.rebound if each.host != host)
             history.save()
 
@@ -62,6 +65,7 @@ class ClaimTracker:
         history = self._history
         place = BoundFolder(ask.identity, ask.server).place
         history.rebound = tuple(each for each in history.rebound if not place.contains(each))
+        self._returned = tuple(each for each in self._returned if not place.contains(each))
         if ask.new_server == history.name:
             history.rebound += (place,)
         self.checks.clear()

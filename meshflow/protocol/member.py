@@ -85,6 +85,8 @@ class FolderClaims(NamedTuple):
     """The folders that users have bound to this host."""
     missing: tuple[HostPath, ...] = ()
     """The folders that it would claim, but does not have."""
+    returned: tuple[HostPath, ...] = ()
+    """The folders that were `rebound` until their host came back, since the start of the node."""
 
 
 class Endpoints(NamedTuple):

@@ -24,12 +24,15 @@ from meshflow.errors import UsageError
 from meshflow.ids import RunId
 from meshflow.protocol import catalog, wire
 from meshflow.protocol.catalog import SCHEDULES, run_record
+from meshflow.protocol.member import Member
 from meshflow.protocol.messages import RunOpen
 from meshflow.protocol.records import WatchStatus
 from meshflow.protocol.requests import CreateRun, GetBlob, GetField, ListRuns, PutBlob, Refused
 from meshflow.protocol.structs import replace
 from meshflow.services.side_process import connect_to_node
+from meshflow.services.watched_copy import check_copy
 from meshflow.session.connection.mesh import Mesh
+from meshflow.session.runs.stored_folders import stored_folders
 from meshflow.volumes.watched_folder import WatchedFolder
 
 _PAUSE_S = 1.0
@@ -72,9 +75,14 @@ class Watcher:
         self._last_run = wire.decode(WatchStatus, status).last_run if isinstance(status, bytes) else None
         self._status = WatchStatus(node, 0.0)
         self._may_overlap = False
+        self._bound_folders = [*stored_folders(mesh, [watch])]
 
     def turn(self) -> float:
         """Look at the folder, and start the runs that are due. Returns the seconds until the next turn."""
+        copy = check_copy(self._entry, self._bound_folders, self._ask_living)
+        if copy.must_wait:
+            self._report(copy.problem, 0, 0)
+            return _PAUSE_S
         began_at = time.monotonic()
         try:
             files = self._folder.look()
@@ -85,8 +93,12 @@ class Watcher:
         except OSError as problem:
             self._report(f"{self._watch.folder} cannot be read ({problem.strerror}); the watch waits for it", 0, 0)
             return _PAUSE_S
-        self._report(self._folder.problem, self._arrivals.count - queued_count, queued_count)
+        self._report(self._folder.problem or copy.problem, self._arrivals.count - queued_count, queued_count)
         return max(_LIMITED_PAUSE_S if queued_count else _PAUSE_S, (ended_at - began_at) / _BUSY_SHARE)
+
+    def _ask_living(self) -> Sequence[Member]:
+        self._mesh._request_status()
+        return self._mesh.living()
 
     def _without_done(self, names: Sequence[str], files: Mapping[str, Sighting]) -> dict[str, Delivery | None]:
         """Those of the files of which the store knows no run, with the notes about files that they have replaced."""

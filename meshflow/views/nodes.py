@@ -136,9 +136,26 @@ def find_problems(
         *_unserved_queues(reports, living, open_jobs),
         *(_several_stores(living) or _lost_store(reports, living) or _store_hosts(living, replication_in(reports))),
         *([_store_unavailable(store_error)] if store_error else _store_errors(reports)),
+        *_returned_folders(living),
         *_silent_nodes(reports),
         *hindered,
         *node_problems(reports),
+    ]
+
+
+def _returned_folders(living: Sequence[Member]) -> list[Problem]:
+    return [
+        Problem(
+            "rebind_ended",
+            f"{place.host} has returned, so runs and schedules use {place} again, and not the folder on {member.host}",
+            f"stop the nodes of {place.host}, and repeat `meshflow rebind`; or copy the newer files to {place.host}, "
+            f"and restart node {member.name} to end this warning",
+            subject=member.name,
+            place=str(place),
+        )
+        for member in living
+        if member.folder_claims
+        for place in member.folder_claims.returned
     ]
 
 

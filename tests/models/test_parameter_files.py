@@ -253,3 +253,8 @@ def test_retry_reads_edited_table_and_keeps_override(kind: Any, edited: str, exp
     saved(f"b: {edited}")
     retry = RetryArguments(Submitted("", given=("b",)), sources, recorded(one(kind), given).get, {})
     assert value_of(one(kind), retry.given) == expected
+
+
+def test_plain_equals_sign_is_text(tmp_path):
+    (tmp_path / "a.yaml").write_text("op: =")
+    assert read_params(tmp_path / "a.yaml")["op"].content == "="

@@ -20,6 +20,7 @@ from meshflow.protocol.member import FolderClaims, HostPath, Member
 from meshflow.protocol.structs import to_line
 from meshflow.store.host_file import check_host, mark_of
 from meshflow.store.location import EMBEDDED_FILE
+from meshflow.views.nodes import NodeReport, find_problems
 
 FOLDER = BoundFolder(FolderIdentity(b"/lab/project", "old"), "old")
 OLD = Member("original", "", host="old", folder_claims=FolderClaims("another view", ("old",)))
@@ -93,6 +94,8 @@ def test_choice_of_user_holds_until_host_returns_or_another_is_chosen(start, is_
         tracker.observe("new", [OLD])
     else:
         tracker.rebind(AskFolder(2, lab, server="old", new_server="third"))
+    problems = find_problems([NodeReport(member("new", tracker), None)], [])
+    assert [each.place for each in problems if each.code == "rebind_ended"] == ["/lab on old"] * is_back
     assert server("new", start("new")) == UNCLAIMED
 
 

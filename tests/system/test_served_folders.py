@@ -411,10 +411,23 @@ def test_a_copy_is_used_only_after_the_command_that_explain_gives(mesh, project)
         def advice():
             return re.search("meshflow (rebind .*)", project.meshflow("explain", host="store", code=None))
 
-        project.meshflow(*shlex.split(eventually(advice, "the step waits")[1]), host="store")
+        command = eventually(advice, "the step waits")[1]
+        assert command in project.meshflow("rebind", ".", "--from", "typo", host="store", code=2)
+        assert "now use" in project.meshflow(*shlex.split(command), host="store")
+        said = project.meshflow("rebind", ".", "--from", "typo", host="store")
+        assert "no schedule or recent run is bound" in said
+        assert "now use" not in said
         project.meshflow("logs", "--follow", host="store")
     finally:
         home.start()
         home.await_ready()
     assert project.files("store")["out"] == "restored"
     assert project.files("other") == {"data": "outdated"}
+
+
+def test_retry_warns_on_a_host_with_a_copy(project):
+    for host in ("home", "other"):
+        project.write({"flow.py": "@workflow\ndef flow():\n    ShellTask('fail', 'false')()"}, host)
+    project.submit(code=3)
+    assert "another folder on other" in project.meshflow("retry", "@last", "--dry-run", host="other")
+    assert "another folder" not in project.meshflow("retry", "@last", "--dry-run")

@@ -22,4 +22,6 @@ def rebind(folder: str, former: str, host: str | None) -> None:
 
     path = os.path.normpath(folder).replace(os.sep, "/") if folder.startswith("/") else os.path.abspath(folder)
     with Client(load_config()) as client:
-        echo(f"runs and schedules now use {rebind_folder(client.mesh, path, former, host)}")
+        rebound = rebind_folder(client.mesh, path, former, host)
+    if rebound is not None:
+        echo(f"runs and schedules of {former} now use {rebound}")

@@ -21,7 +21,7 @@ from meshflow.packing.folder_uses import FolderUse
 from meshflow.packing.submission import Submission
 from meshflow.protocol.folders import AskFolder, BoundFolder, FolderAnswer, FolderIdentity, serving_nodes
 from meshflow.protocol.graph import WorkflowSpec
-from meshflow.protocol.member import Member
+from meshflow.protocol.member import HostPath, Member
 from meshflow.protocol.structs import replace
 from meshflow.session.connection.mesh import Mesh
 from meshflow.system.platforms import IS_LINUX
@@ -86,6 +86,24 @@ def with_loader_folders(
             folders[path], task = folder, task._replace(queue=queue)
     loader = replace(loader, spec=replace(loader.spec, tasks=(task,), folders=(*folders.values(),)))
     return dataclasses.replace(submission, dags={name: loader})
+
+
+def copy_warning(mesh: Mesh, earlier: WorkflowSpec, user: str) -> str:
+    """A sentence if the script of a run of this `account@host` was in another folder than the one that this host has
+    at its path; otherwise an empty text."""
+    if earlier.submitted is None or not os.path.isfile(earlier.submitted.path) or mesh.is_offline:
+        return ""
+    script = earlier.submitted.path
+    here = socket.gethostname()
+    host = next((each.server for each in earlier.folders if script.startswith(f"{each.path}/")), earlier.origin_host)
+    if host in ("", here) or (user.endswith(f"@{here}") and mesh.nearest_host() != here):  # A laptop has the original.
+        return ""
+    if not _Search(mesh, os.path.dirname(script), [], host, is_project=True, is_dry=True).has_copy_here():
+        return ""
+    return (
+        f"The folder of the run is on {host}, but {script} and what it reads while loading now come from another "
+        f"folder on {here}. If that copy is outdated, retry on {host}, or with --same-code."
+    )
 
 
 class _Search:
@@ -163,6 +181,15 @@ class _Search:
         now = self._identify_on(earlier.server)
         is_unmounted = now is None or (now.is_empty and before.boot and now.device != before.device)
         return earlier if now is None or is_unmounted else BoundFolder(now, earlier.server)
+
+    def has_copy_here(self) -> bool:
+        """Whether this host has another folder than the origin or its successor. If that host does not answer, a
+        network disk counts as shared."""
+        servers = serving_nodes(HostPath(self._origin, self._path), self._nodes)[:1]
+        own = self._identify_here()
+        if own is None or any(self._is_here(each.host) for each in servers):
+            return False
+        return next((not answer.is_same for answer in self._ask(servers, own).values()), own.is_local)
 
     @staticmethod
     def _has_token(identity: FolderIdentity) -> bool:
