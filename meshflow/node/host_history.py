@@ -44,7 +44,7 @@ class HostHistory:
         self._is_local = not network_file_system(state)
         self._names: list[str] = []
         if self._is_local:
-            with suppress(OSError):  # Version 0.4.0 has left its name only beside the store.
+            with suppress(OSError):  # After `down`, and after version 0.4.0, only the store has the names.
                 self._names += former_mark_of(state / EMBEDDED_FILE).read_text("utf-8", "replace").split()
         self._load(_read_records(state / _FOLDER))
         self.rename(name)

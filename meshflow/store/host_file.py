@@ -41,7 +41,7 @@ def mark_of(path: Path) -> Path:
 
 
 def former_mark_of(path: Path) -> Path:
-    """The file with the name that the host of `path` had before its last rename."""
+    """The file with the former names of the host of `path`, one in each line."""
     return path.with_name(path.name + ".host.former")
 
 
@@ -68,7 +68,8 @@ def _claim_own_disk(path: Path) -> bool:
                 os.pwrite(fileno, name, 0)
                 file.truncate(len(name))
                 if former:
-                    former_mark_of(path).write_bytes(former)
+                    with former_mark_of(path).open("ab") as names:
+                        names.write(former.strip() + b"\n")
     return not os.path.islink(mark_of(path))
 
 

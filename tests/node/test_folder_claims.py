@@ -53,8 +53,9 @@ def test_host_inherits_only_its_own_former_names(start):
 
 
 def test_mark_of_store_gives_former_name(start, tmp_path):
-    mark_of(tmp_path / EMBEDDED_FILE).write_text("old\n")
-    check_host(tmp_path / EMBEDDED_FILE)
+    for name in ("old", "between"):
+        mark_of(tmp_path / EMBEDDED_FILE).write_text(f"{name}\n")
+        check_host(tmp_path / EMBEDDED_FILE)
     assert server("new", start("new")).host == "new"
 
 
