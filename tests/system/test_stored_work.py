@@ -86,6 +86,20 @@ with Client() as client:
     print(json.dumps({"schedule": plan.id, "watch": watch.id}))
 """
 
+RUN_EACH_ONCE = """
+import sys, time
+from meshflow import Client
+
+with Client() as client:
+    for schedule in sys.argv[1:]:
+        client.schedules.resume(schedule)
+        while not any(each.scheduled_by == schedule for each in client.runs()):
+            time.sleep(0.05)
+        client.schedules.pause(schedule)
+    while client.runs(is_open=True):
+        time.sleep(0.05)
+"""
+
 DOUBLE = """
 from meshflow import task, workflow
 
@@ -182,11 +196,9 @@ def test_runs_that_0_3_0_could_not_load_can_be_retried(mesh: RealMesh) -> None:
     stored = store_with(mesh, "dbb4b7f", mesh.write("program.py", SCHEDULE_AND_WATCH))
     with using(mesh, source_of("3b33ad4", mesh.folder / "3b33ad4")):
         start_with_all_queues(mesh)
-    mesh.write("raw/2", "")
-    with mesh.connect() as client:
-        for schedule in stored.values():
-            await_run(client, schedule)
-        eventually(lambda: not client.runs(is_open=True), "the runs end")
+        mesh.write("raw/2", "")
+        program = [sys.executable, "-c", RUN_EACH_ONCE, *stored.values()]  # Today's client refuses that node.
+        subprocess.run(program, env=mesh.environment, cwd=mesh.work, timeout=PATIENCE_S, check=True)
     mesh.stop("a")
     start_with_all_queues(mesh)
     client = mesh.client()
