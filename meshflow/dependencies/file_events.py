@@ -236,6 +236,12 @@ def on_spawn(recording: Recording, frame: FrameType | None, arguments: Any) -> N
         record_command(recording, [sys.executable], "/", os.environ)
 
 
+def on_pickled_path(recording: Recording, frame: FrameType | None, path: PurePath) -> None:
+    """A worker of a pool may read a path that this process never turns into text."""
+    if not _is_called_by(frame, ("meshflow.pickling.", "meshflow.fingerprints.", "meshflow.packing.")):
+        record_path(recording, path)
+
+
 def on_exec(recording: Recording, frame: FrameType | None, program: Any, arguments: Any, environment: Any) -> None:
     """A program is started by a function of `os`."""
     on_command(recording, frame, program, arguments, None, environment)

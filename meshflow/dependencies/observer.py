@@ -167,6 +167,7 @@ class Observer:
         posixpath.join = self._wrap_path_function(posixpath.join)
         for name in ("__str__", "__fspath__"):
             setattr(PurePath, name, self._wrap_path_function(getattr(PurePath, name)))
+        PurePath.__reduce__ = self._wrap(PurePath.__reduce__, file_events.on_pickled_path, "pathlib")  # type: ignore[method-assign]
 
     def listen(self) -> None:
         """Install the other hooks. They cost a little time for as long as the process lives."""

@@ -1,5 +1,6 @@
 """The records of tasks in real task processes; `tests/system/test_any_edit.py` has their consequences."""
 
+import multiprocessing
 import os
 import subprocess
 import traceback
@@ -166,3 +167,13 @@ def test_a_file_that_a_task_has_looked_for_above_its_snapshot_is_absent(tmp_path
     view = own_view(CodeVersion((str(tmp_path),)))
     assert not first_change([Dependency(Kind.EXISTS, name, ABSENT)], view)
     assert first_change([Dependency(Kind.EXISTS, name, FILE)], view)
+
+
+def test_a_path_that_only_a_spawned_worker_reads_is_an_input(single: SupervisorBench, tmp_path: Path) -> None:
+    (tmp_path / "gain").write_text("2")
+
+    def work():
+        with multiprocessing.get_context("spawn").Pool(1) as pool:
+            pool.apply(Path.read_text, (tmp_path / "gain",))
+
+    assert files(recorded(single, work), tmp_path) == [(Kind.READ, "gain")]
