@@ -16,6 +16,7 @@ _FINDING_MESH = ("meshflow.network.", "meshflow.session.runs.session")
 _UNOBSERVED = (
     *LOADING_PARTS,
     *("meshflow.volumes.", "meshflow.notebooks.", "meshflow.containers.", "meshflow.dependencies.states"),
+    "meshflow.system.git_ignore",
     *_FINDING_MESH,
 )
 """These modules note their dependencies themselves, or have none."""

@@ -15,7 +15,7 @@ from urllib.parse import quote, unquote
 from meshflow.errors import MeshflowError
 from meshflow.protocol.member import HostPath
 from meshflow.protocol.structs import Struct, from_line, to_line
-from meshflow.store.host_file import former_mark_of
+from meshflow.store.host_file import former_mark_of, mark_of
 from meshflow.store.location import EMBEDDED_FILE
 from meshflow.system.durable_files import replace_file
 from meshflow.system.file_systems import network_file_system
@@ -46,8 +46,11 @@ class HostHistory:
         if self._is_local:
             with suppress(OSError):  # After `down`, and after version 0.4.0, only the store has the names.
                 self._names += former_mark_of(state / EMBEDDED_FILE).read_text("utf-8", "replace").split()
-        self._load(_read_records(state / _FOLDER))
-        self.rename(name)
+        records = _read_records(state / _FOLDER)
+        self._load(records)
+        self._names.append(name)
+        if records or not self._is_local or _host_of_store(state) != name:  # Otherwise the store keeps the name.
+            self.save()
 
     def _load(self, records: dict[str, _Record]) -> None:
         for name, record in records.items():
@@ -82,6 +85,12 @@ class HostHistory:
         except (OSError, MeshflowError) as problem:
             return str(problem)
         return ""
+
+
+def _host_of_store(state: Path) -> str:
+    with suppress(OSError):
+        return mark_of(state / EMBEDDED_FILE).read_text("utf-8", "replace").strip()
+    return ""
 
 
 def _read_records(folder: Path) -> dict[str, _Record]:

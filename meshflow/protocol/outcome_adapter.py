@@ -50,6 +50,7 @@ _NOTE_STARTS = {
     Topic.MISSING_VALUE: "note: None or NaN has reached a command as a word, from ",
     Topic.FOLDER: "note: tasks have used relative paths in ",
     Topic.OWN_COPY: "note: tasks have used the project's path on the own disks of other hosts: ",
+    Topic.REPLACED_HOST: "note: tasks have used the folder of a renamed or replaced host: ",
     Topic.VERSIONS: "note: kept results were made with ",
     Topic.UNDECLARED: "note: traced commands have read undeclared files, such as ",
     Topic.UNTRACED: "note: some results cannot be kept, because ",
