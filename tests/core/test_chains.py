@@ -170,15 +170,40 @@ def test_results_chained_to_stale_attempt_are_discarded() -> None:
     assert reported(driven) == []
 
 
-def test_chained_results_after_stop_are_ignored() -> None:
-    driven = in_a_row()
-    driven.owner.make_jobs([0], ANN, 0.0)
-    driven.write()
-    driven.owner.ask_stop(Stop.STOP, "enough")
-    assert reported(driven) == [("stopped", 1), ("stopped", 2)]
-    driven.report(done(0, 1, 2))
-    assert reported(driven) == [("completed", 0)]
+def stopped_during_chain(how):
+    """ANN has the chain a, b, c when the run stops. `tidy` cleans up."""
+    driven = with_nodes(DrivenDag(dag("a b c other tidy", "a>b b>c other>tidy", task("tidy", always=True))))
+    driven.hand_out(0)
+    driven.hand_out(3, to=BOB)
+    if isinstance(how, Stop):
+        driven.owner.ask_stop(how, "enough")
+    driven.report(finished(attempt(3), State.COMPLETED if isinstance(how, Stop) else how), by=BOB)
+    return driven
+
+
+@pytest.mark.parametrize("how", [Stop.STOP, Stop.CANCEL, State.FAILED, State.ABORTED])
+def test_results_that_a_chain_has_made_before_it_hears_of_a_stop_are_kept(how) -> None:
+    driven = stopped_during_chain(how)
+    driven.report(done(0, 1), Returned(attempt(2)))
+    unstarted = State.CANCELLED if how is Stop.CANCEL else State.STOPPED
+    assert driven.fold.states[:3] == [State.COMPLETED, State.COMPLETED, unstarted]
     assert not driven.owner.active
+
+
+def test_cleanup_waits_for_a_chained_task_that_may_be_running() -> None:
+    driven = stopped_during_chain(State.FAILED)
+    driven.report(done(0), Returned(attempt(2)))
+    assert driven.queued() == []
+    driven.report(done(1), first=3)
+    assert driven.queued() == [4]
+
+
+def test_tasks_behind_the_failed_one_are_not_logged_as_started() -> None:
+    driven = in_a_row()
+    driven.hand_out(0)
+    driven.write()
+    driven.report(finished(attempt(0), State.FAILED), Returned(attempt(1)), Returned(attempt(2)))
+    assert reported(driven) == [("failed", 0), ("stopped", 1), ("stopped", 2)]
 
 
 # --- maps, further inputs and large values ---
@@ -236,6 +261,15 @@ def test_results_of_a_chain_are_discarded_after_the_loss_of_a_further_input() ->
     driven.report(finished(attempt(1, 2)), by=BOB, first=2)
     assert driven.hand_out(2) == [attempt(2, 2)]
     assert driven.report(done(2), first=2) == [Emit(ResultDiscarded(*attempt(2), ANN))]
+
+
+def test_stop_does_not_make_a_result_count_whose_further_input_was_lost() -> None:
+    driven = with_dark_frame()
+    driven.hand_out(0)
+    driven.owner.scheduler.record(ValuesLost((3,)))
+    driven.owner.ask_stop(Stop.STOP, "enough")
+    driven.report(done(0, 1, 2))
+    assert driven.fold.states[:3] == [State.COMPLETED, State.STOPPED, State.STOPPED]
 
 
 def test_followers_of_an_attempt_that_is_taken_back_no_longer_count() -> None:

@@ -11,6 +11,8 @@ Invariants:
 4. A later task of a chain (`chains.py`) is CHAINED on its node, and starts when the end of its parent is known. If it
    is returned or lost earlier, nothing has happened, and its next attempt has the same number. If it may have
    run with an invalid input, it is *abandoned*, and its number is not used again.
+5. Before an entry stops the run, the CHAINED tasks start in the log, because their nodes may have run them already. So
+   their results are kept, and cleanups wait for them.
 """
 
 import math
@@ -47,7 +49,9 @@ from meshflow.protocol.records import (
     Entry,
     PackEnded,
     PackStarted,
+    State,
     Stop,
+    StopAsked,
     TaskCalled,
     TaskEnded,
     TasksQueued,
@@ -90,6 +94,9 @@ class DagScheduler:
     def record(self, entry: Entry, size_bytes: int = 0, then: Sequence[Effect] = ()) -> Step:
         """Add an entry to the log, and make the transitions that follow from it. The effects `then` wait until the
         entry is written. After an attempt that does not end its task, the caller must call `reschedule`."""
+        match entry:
+            case StopAsked() | TaskEnded(state=State.FAILED | State.ABORTED) if self.fold.is_first_stop(entry):
+                self._start_chains()
         self.log.add(entry, then=then, size_bytes=size_bytes + _ENTRY_BYTES)
         step, states = self.fold.apply(entry), self.states
         if self.limits:
@@ -145,11 +152,26 @@ class DagScheduler:
         others = [task for task in tasks if codes[task] != UPSTREAM]
         for task in others:
             if codes[task] == CHAINED:  # invariant 4
-                attempt, node = self.active.get(task)
-                self.record(TasksQueued((task,)))  # Clients that watch get each state.
-                self.record(TaskStarted(task, attempt.attempt, attempt.epoch, node))
+                self._start_chained(task)
         if len(others) < len(tasks):  # There may be a million, so they are only copied if necessary.
             self._route(self.states.select(tasks, UPSTREAM) if others else tasks, is_new=True)
+
+    def _start_chained(self, task: int) -> None:
+        attempt, node = self.active.get(task)
+        self.record(TasksQueued((task,)))  # Clients that watch get each state.
+        self.record(TaskStarted(task, attempt.attempt, attempt.epoch, node))
+
+    def _start_chains(self) -> None:
+        """Start the tasks behind each running attempt on its node, if their other inputs still count (invariant 5)."""
+        running = [task for task in self.fold.started_on if task in self.active]
+        while running:
+            parent = running.pop()
+            child = self.fold.only_child(parent)
+            if child is None or self.states.codes[child] != CHAINED:
+                continue
+            if self.active.get(child)[1] == self.active.get(parent)[1]:
+                self._start_chained(child)
+                running.append(child)
 
     def reschedule(self, task: int, retry_at: float | None = None) -> None:
         """The task no longer has an attempt on a node. Unless it has ended, it waits for another attempt, which starts

@@ -46,7 +46,7 @@ TRANSITIONS = (
     Transition(WAITING, ENDED, "run stopped"),
     Transition((UPSTREAM,), ENDED, "skipped or kept"),
     Transition((UPSTREAM,), CHAINED, "sent behind its parent"),
-    Transition((CHAINED,), RUNNING, "parent done"),
+    Transition((CHAINED,), RUNNING, "parent done or run stopping"),
     Transition((CHAINED,), UPSTREAM, "returned"),
     Transition((CHAINED,), ENDED, "skipped"),
     Transition((RUNNING,), READY, "retried, lost or returned"),

@@ -10,7 +10,7 @@ Invariants:
 2. It starts only if the previous task completed, selected no successors, sent no request to its run, and left its
    process unchanged. Otherwise, or if a task takes long, the remaining tasks are returned, as if they had never been
    sent.
-3. Until the end of the previous task is known, the task has not started as far as the log is concerned.
+3. Until the end of the previous task is known, or the run stops, the task has not started in the log.
 4. The node gets a copy of every result before the next task starts. So a completed result survives a crash of its
    reader, and each attempt gets the same input, whatever an earlier attempt has done to it.
 """

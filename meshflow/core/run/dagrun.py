@@ -477,6 +477,15 @@ class DagRun(TaskGraph):
                 for parent, _ in self._parents[task]:
                     self._retained.setdefault(self.mapped_of(parent), False)
 
+    def is_first_stop(self, entry: TaskEnded | StopAsked) -> bool:
+        """Whether the run is not stopping yet, and would be after this entry."""
+        if self.stop is not Stop.NONE:
+            return False
+        if isinstance(entry, StopAsked):
+            return True
+        is_for_caller = entry.state is State.FAILED and entry.task in self.calls.of_task
+        return entry.state in _ENDS_RUN and not (entry.retry or is_for_caller or self._tolerates(entry))
+
     def _tolerates(self, entry: TaskEnded) -> bool:
         """Whether the run goes on after this failure or abort."""
         is_skipped = entry.task in self._mapped and self.tasks.shapes[entry.task].skip_failed

@@ -4,7 +4,7 @@
 2. Each log has one end and no gaps, and epochs rise.
 3. An epoch never has two owners.
 4. Each task and each attempt has one recorded end. No task was started before its parents' ends were recorded, and no
-   instance of a mapped task before the split was.
+   instance of a mapped task before the split was. Only a stop starts the later tasks of chains early.
 5. A recorded result follows from the inputs of the task, and an execution has computed it.
 6. `at_most_once` tasks were executed at most once.
 7. A run that was not stopped is completed, and each of its tasks has the end that the rules require (`expected.py`).

@@ -8,7 +8,18 @@ from meshflow.ids import RunId
 from meshflow.protocol.graph import DagDefinition
 from meshflow.protocol.outcome_adapter import read_outcome
 from meshflow.protocol.outcomes import Cause
-from meshflow.protocol.records import Batch, Claimed, Entry, State, StopAsked, TaskEnded, TaskStarted, Value, ValuesLost
+from meshflow.protocol.records import (
+    Batch,
+    Claimed,
+    Entry,
+    State,
+    StopAsked,
+    TaskEnded,
+    TasksQueued,
+    TaskStarted,
+    Value,
+    ValuesLost,
+)
 from meshflow.testing.sim.expected import expected_states, own_state, program_of
 from meshflow.testing.sim.programs import result_of
 from meshflow.testing.sim.violation import require
@@ -86,7 +97,7 @@ def check_dag(history: DagHistory) -> dict[int, TaskEnded]:
 
 
 def _check_order(history: DagHistory) -> dict[int, TaskEnded]:
-    """Each task has one end, and none has started before the ends of its parents."""
+    """Each task has one end, and none has started before the ends of its parents, except in a chain at a stop."""
     run, spec = history.run, history.definition.spec
     parents: dict[int, list[int]] = {}
     for edge in spec.edges:
@@ -94,10 +105,17 @@ def _check_order(history: DagHistory) -> dict[int, TaskEnded]:
     for instance, mapped in history.mapped.items():
         parents.setdefault(instance, []).append(mapped)
     ends: dict[int, TaskEnded] = {}
-    for entry in history.entries():
+    nodes: dict[int, str] = {}
+    entries = history.entries()
+    for place, entry in enumerate(entries):
         if isinstance(entry, TaskStarted):
-            early = [history.name(parent) for parent in parents.get(entry.task, ()) if parent not in ends]
-            require(not early, f"{run}: {history.name(entry.task)!r} started before {early} ended")
+            early = [parent for parent in parents.get(entry.task, ()) if parent not in ends]
+            is_chained = [nodes.get(parent) for parent in early] == [entry.node]
+            require(
+                not early or (is_chained and _is_stop_next(entries[place:])),
+                f"{run}: {history.name(entry.task)!r} started before {[*map(history.name, early)]} ended",
+            )
+            nodes[entry.task] = entry.node
         if isinstance(entry, ValuesLost):
             for task in entry.tasks:
                 values = (ends[task].value, *(ends[task].rows or ends[task].new_rows or ())) if task in ends else ()
@@ -108,6 +126,13 @@ def _check_order(history: DagHistory) -> dict[int, TaskEnded]:
             ends[entry.task] = entry
     require(len(ends) == len(spec.tasks), f"{run}: {len(ends)} of {len(spec.tasks)} tasks ended")
     return ends
+
+
+def _is_stop_next(entries: Sequence[Entry]) -> bool:
+    """Whether only starts come before an entry that can stop the run."""
+    entry = next(each for each in entries if not isinstance(each, TasksQueued | TaskStarted))
+    has_failed = isinstance(entry, TaskEnded) and entry.state in (State.FAILED, State.ABORTED) and not entry.retry
+    return has_failed or isinstance(entry, StopAsked)
 
 
 def check_attempts(history: DagHistory) -> None:
