@@ -5,6 +5,7 @@ the two classes share no attribute.
 """
 
 import dis
+from collections.abc import Iterable, Sequence
 from enum import Enum, auto
 from functools import lru_cache
 from itertools import pairwise
@@ -16,6 +17,10 @@ from meshflow.models.dag import Dag
 DAG_ATTRIBUTES = frozenset(name for name in dir(Dag("example")) if not name.startswith("_")) - {"name"}
 
 _ATTRIBUTE_OPERATIONS = ("LOAD_ATTR", "LOAD_METHOD", "STORE_ATTR")
+_WAITING_NAMES = frozenset({"result", "cancel", "wait", "sleep"})
+_TEXT_FUNCTIONS = ("print", "str", "format")
+_CONVERSION_BITS = 0b11
+"""In the argument of FORMAT_VALUE: `!r`, `!s` or `!a`."""
 
 
 class Use(Enum):
@@ -24,7 +29,7 @@ class Use(Enum):
     DAG = auto()
     HANDLE = auto()
     DOUBTFUL_DAG = auto()
-    """It only reads `name`, or it returns the inspected value. Its author may expect a start."""
+    """It only reads `name` or prints the value, or it returns the inspected value. Its author may expect a start."""
     UNKNOWN = auto()
     """It passes the value on, or uses it in both ways."""
 
@@ -34,9 +39,13 @@ def use_of_call(code: CodeType, offset: int) -> Use:
     """The use of the call at this offset, directly or through a local variable that is assigned once."""
     instructions = [each for each in dis.get_instructions(code) if each.opcode != dis.EXTENDED_ARG]
     following = next(each for each in instructions if each.offset > offset)
+
+    def use_by(consumer: dis.Instruction) -> Use:
+        return Use.DOUBTFUL_DAG if _makes_text(consumer, instructions) else _use_by(consumer)
+
     variable = _assigned_variable(following)
     if variable is None:
-        return _use_by(following)
+        return use_by(following)
     is_parameter = variable in code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
     if is_parameter or sum(_assigned_variable(each) == variable for each in instructions) > 1:
         return Use.UNKNOWN
@@ -46,7 +55,7 @@ def use_of_call(code: CodeType, offset: int) -> Use:
     for instruction, consumer in pairwise(instructions):
         loaded = _loaded_variables(instruction)
         if variable in loaded:
-            uses.add(_use_by(consumer) if loaded[-1] == variable else Use.UNKNOWN)
+            uses.add(use_by(consumer) if loaded[-1] == variable else Use.UNKNOWN)
             is_returned |= consumer.opname == "RETURN_VALUE"
     decisive = uses & {Use.DAG, Use.HANDLE} or uses
     if is_returned and decisive == {Use.DAG}:
@@ -54,15 +63,43 @@ def use_of_call(code: CodeType, offset: int) -> Use:
     return decisive.pop() if len(decisive) == 1 else Use.UNKNOWN
 
 
+def may_inspect(codes: Iterable[CodeType]) -> bool:
+    """Whether these functions of a task treat any value like a `Dag`. Many objects have a `name`, so reading one only
+    counts if the task never waits: a later start then cannot block it."""
+    uses = frozenset[Use]().union(*map(_uses_of_any_value, codes))
+    return Use.DAG in uses or (Use.DOUBTFUL_DAG in uses and Use.HANDLE not in uses)
+
+
 @lru_cache(maxsize=1024)
-def may_inspect(code: CodeType) -> bool:
-    """Whether this code treats any value like a `Dag`."""
+def _uses_of_any_value(code: CodeType) -> frozenset[Use]:
+    uses = set()
     for part in byte_code.nested(code):
-        if "start_dag" in part.co_names or any(_use_by(each) is Use.DAG for each in dis.get_instructions(part)):
-            return True
-        if "getattr" in part.co_names and not DAG_ATTRIBUTES.isdisjoint(map(str, part.co_consts)):
-            return True
-    return False
+        uses.update(_use_by(each) for each in dis.get_instructions(part) if each.opname != "POP_TOP")
+        if "start_dag" in part.co_names:
+            uses.add(Use.DAG)
+        if not _WAITING_NAMES.isdisjoint(part.co_names):
+            uses.add(Use.HANDLE)
+        if "getattr" in part.co_names or "attrgetter" in part.co_names:
+            uses.update(_use_of_attribute(each) for each in part.co_consts if isinstance(each, str))
+    return frozenset(uses)
+
+
+def _makes_text(instruction: dis.Instruction, instructions: Sequence[dis.Instruction]) -> bool:
+    """Whether an instruction formats or prints the value on top of the stack, which a handle refuses."""
+    if instruction.opname in ("FORMAT_VALUE", "FORMAT_SIMPLE"):
+        return not (instruction.arg or 0) & _CONVERSION_BITS
+    if instruction.opname not in ("PRECALL", "CALL"):
+        return False
+    # A call begins at the same place in the source as the name of its function.
+    start = _start_of(instruction)
+    loads = [each for each in instructions if each.offset < instruction.offset and _start_of(each) == start]
+    names = [each.argval for each in loads if each.opname.startswith("LOAD_")]
+    return len(names) == 1 and names[0] in _TEXT_FUNCTIONS
+
+
+def _start_of(instruction: dis.Instruction) -> tuple[int | None, int | None]:
+    positions = instruction.positions or dis.Positions()
+    return positions.lineno, positions.col_offset
 
 
 def _use_by(instruction: dis.Instruction) -> Use:
@@ -71,13 +108,15 @@ def _use_by(instruction: dis.Instruction) -> Use:
         return Use.HANDLE
     if instruction.opname != "LOAD_CONST" and instruction.argval == Dag.__name__:  # isinstance(value, Dag)
         return Use.DAG
-    if instruction.opname not in _ATTRIBUTE_OPERATIONS:
-        return Use.UNKNOWN
-    if instruction.argval in DAG_ATTRIBUTES:
+    return _use_of_attribute(instruction.argval) if instruction.opname in _ATTRIBUTE_OPERATIONS else Use.UNKNOWN
+
+
+def _use_of_attribute(name: str) -> Use:
+    if name in DAG_ATTRIBUTES:
         return Use.DAG
-    if instruction.argval in ("result", "cancel"):
+    if name in ("result", "cancel"):
         return Use.HANDLE
-    return Use.DOUBTFUL_DAG if instruction.argval == "name" else Use.UNKNOWN
+    return Use.DOUBTFUL_DAG if name == "name" else Use.UNKNOWN
 
 
 def _assigned_variable(instruction: dis.Instruction) -> str | None:

@@ -4,14 +4,15 @@ Such a call is packed at once, so it has the values of that moment. Its first us
 
 Invariants:
 1. A call that was inspected as a `Dag` never starts.
-2. Until a call is inspected, the others start in their order when the task starts or awaits any call, or returns.
-   Afterwards, each starts only when it is used as a handle.
-3. If a call ends up neither inspected nor started, the task gets a warning.
+2. Until a call is inspected or asked for its name, the others start in their order when the task starts or awaits any
+   call, or returns. Afterwards, each starts only when it is used as a handle.
+3. The task gets a warning if a call ends up neither inspected nor started, or if it has started and the task has read
+   its name but not its result.
 """
 
 import logging
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import cached_property
 from typing import Any
 
@@ -32,6 +33,8 @@ class DeferredCalls:
         self._lock = threading.RLock()
         self._undecided: dict[DeferredCall, None] = {}
         self._has_inspected = False
+        self.named_keys: set[str] = set()
+        """Of the started calls whose names were read."""
 
     def add(self, start: Callable[[], CallHandle[Any]], make_dag: Callable[[], Dag]) -> "DeferredCall":
         """A new call, with the functions for its two meanings."""
@@ -46,22 +49,45 @@ class DeferredCalls:
             self._undecided.pop(call, None)
             self._has_inspected = True
 
+    def note_doubt(self) -> None:
+        """The task has read the name of an undecided call, or has printed the call."""
+        self._has_inspected = True
+
     def start(self, *used: "DeferredCall") -> None:
-        """Start the calls that are `used` as handles, after all others that show no sign of an inspection."""
+        """Start the calls that are `used` as handles, after all others unless the task inspects workflows."""
         with self._lock:
-            unread = [] if self._has_inspected else [call for call in self._undecided if not call._is_name_read]
+            unread = [] if self._has_inspected else [*self._undecided]
             for call in (*unread, *used):
                 self._undecided.pop(call, None)
                 call._become_handle()
 
-    def finish(self) -> None:
-        """The task has returned."""
+    def finish(self, unread_keys: Iterable[str]) -> None:
+        """The task has returned, without reading the results of these calls."""
         self.start()
         if self._undecided:
             _LOG.warning("this task inspects workflows, so it has not started those whose results it does not use")
+        if not self.named_keys.isdisjoint(unread_keys):
+            _LOG.warning(
+                "this task has run a workflow, and has read the name of its handle but not its result; "
+                "to inspect a workflow without running it, write WORKFLOW.make_dag({...})"
+            )
 
 
-class DeferredCall(CallHandle[Any]):
+class WorkflowCall(CallHandle[Any]):
+    """A call that has started, although its author may have expected a `Dag`."""
+
+    def __init__(self, calls: DeferredCalls, handle: CallHandle[Any]) -> None:
+        vars(self).update(vars(handle))
+        self._deferred = calls
+
+    @property
+    def name(self) -> str:
+        """The name of the task with the result."""
+        self._deferred.named_keys.add(self._key)
+        return self._name
+
+
+class DeferredCall(WorkflowCall):
     """Acts as a `Dag` until one of the fields of a handle is needed."""
 
     def __init__(self, calls: DeferredCalls, start: Callable[[], CallHandle[Any]], make_dag: Callable[[], Dag]) -> None:
@@ -70,7 +96,6 @@ class DeferredCall(CallHandle[Any]):
         self._make_dag = make_dag
         self._is_started = False
         self._is_inspected = False
-        self._is_name_read = False
 
     def _become_handle(self) -> None:
         if not self._is_started:
@@ -89,8 +114,10 @@ class DeferredCall(CallHandle[Any]):
     @property
     def name(self) -> str:
         """The name of the dag, or after the start that of the task with the result."""
-        self._is_name_read = True
-        return self._name if self._is_started else self._dag.name
+        if self._is_started:
+            return super().name
+        self._deferred.note_doubt()
+        return self._dag.name
 
     def __getattr__(self, name: str) -> Any:
         if name in DAG_ATTRIBUTES:
@@ -115,5 +142,7 @@ class DeferredCall(CallHandle[Any]):
         return super().__repr__() if self._is_started else repr(self._dag)
 
     def __format__(self, spec: str) -> str:
-        self._is_name_read = True
-        return super().__format__(spec) if self._is_started else format(self._dag, spec)
+        if self._is_started:
+            return super().__format__(spec)
+        self._deferred.note_doubt()
+        return format(self._dag, spec)

@@ -1,6 +1,8 @@
 """In a task, the call of a workflow function gives its `Dag` as in 0.3.0, or starts it as in 0.4.0."""
 
 import asyncio
+import time
+from operator import attrgetter
 from types import SimpleNamespace
 
 import pytest
@@ -30,6 +32,23 @@ def nightly(folder, days=1, options=None):
 def describe(dag):
     assert isinstance(dag, Dag)
     return f"{dag} {dag.name} {len(dag.tasks)} {dag.queue}"
+
+
+def name_of(dag):
+    return dag.name
+
+
+def naming_and_returning(folder):
+    handles = [nightly(folder, days) for days in (1, 2)]
+    print([*map(name_of, handles)])
+    return handles
+
+
+def polling_for_names(folder):
+    handles = [nightly(folder, days) for days in (1, 2)]
+    while {each.name for each in folder.iterdir()} != {"1", "2"}:
+        time.sleep(0.01)
+    return len(handles)
 
 
 def through_variable(folder):
@@ -83,14 +102,19 @@ def both_meanings(folder):
 
 
 @pytest.fixture(scope="module")
-def run():
+def submit():
     with local_mesh(2) as client:
+        yield lambda function, folder: client.submit(
+            workflow(name="main")(lambda: task(function, name="parent")(folder))
+        )
 
-        def run(function, folder):
-            main = workflow(name="main")(lambda: task(function, name="parent")(folder))
-            return client.submit(main).result(), sorted(int(each.name) for each in folder.iterdir())
 
-        yield run
+@pytest.fixture
+def run(submit):
+    def run(function, folder):
+        return submit(function, folder).result(), sorted(int(each.name) for each in folder.iterdir())
+
+    return run
 
 
 @pytest.mark.parametrize(
@@ -101,6 +125,13 @@ def run():
         lambda folder: isinstance(nightly(folder), Dag),
         lambda folder: describe(nightly(folder)),
         lambda folder: [*map(describe, map(nightly, [folder]))],
+        lambda folder: [each.name for each in [nightly(folder, days) for days in range(2)]],
+        lambda folder: name_of(nightly(folder)),
+        lambda folder: [*map(attrgetter("name"), [nightly(folder)])],
+        lambda folder: name_of(next(iter([nightly(folder, 1), nightly(folder, 2)]))),
+        lambda folder: print(nightly(folder)),
+        lambda folder: str(nightly(folder)),
+        lambda folder: f"about {nightly(folder)}",
         through_variable,
         only_if_verbose,
         one_of_several,
@@ -122,9 +153,26 @@ def test_inspection_gives_what_plain_python_gives_and_runs_nothing(run, tmp_path
         (changing_argument, [1, 2], [1, 2]),
         (polling, ("purge_2", 2), [1, 2]),
         (gathering, [1, 2], [1, 2]),
+        (naming_and_returning, [1, 2], [1, 2]),
+        (polling_for_names, 2, [1, 2]),
         (both_meanings, 2, [2]),
         (calling_while_inspecting, [-1, -1], []),
     ],
 )
 def test_other_calls_run_once(run, tmp_path, function, result, purged):
     assert run(function, tmp_path) == (result, purged)
+
+
+@pytest.mark.parametrize(
+    ("function", "warning"),
+    [
+        (lambda folder: name_of(nightly(folder)), "has not started"),
+        (lambda folder: (name_of(nightly(folder)), time.sleep(0)), "has run a workflow"),
+        (lambda folder: [(name_of(each), each.result()) for each in [nightly(folder)]], None),
+    ],
+)
+def test_task_that_reads_only_a_name_is_told_what_has_happened(submit, tmp_path, function, warning):
+    run = submit(function, tmp_path)
+    run.result()
+    printed = "".join(line.text for line in run.logs())
+    assert warning in printed if warning else not printed

@@ -54,7 +54,7 @@ from meshflow.protocol.task_calls import (
 from meshflow.tasks.call_handle import CallHandle
 from meshflow.tasks.call_wiring import Scope, WiredCall, evaluated, wire_call
 from meshflow.tasks.callees import own_functions
-from meshflow.tasks.deferred_calls import DeferredCalls
+from meshflow.tasks.deferred_calls import DeferredCalls, WorkflowCall
 from meshflow.tasks.mapping import with_own_streams
 from meshflow.tasks.step import Step
 
@@ -122,16 +122,16 @@ class TaskCaller:
     ) -> CallHandle[Any]:
         """Call a workflow function. If the task might inspect the value instead, the start waits for its first use."""
         arguments = [*map(evaluated, arguments)]
-        if not (may_inspect(code) or self._may_inspect) or _handles_in([arguments, keywords]):
-            return self.call(entry, arguments, keywords)
+        if not may_inspect([code, *self._own_code]) or _handles_in([arguments, keywords]):
+            return WorkflowCall(self._deferred, self.call(entry, arguments, keywords))
         copies = map_leaves((arguments, keywords), lambda leaf: leaf)
         make_dag = partial(entry, *copies[0], **copies[1])
         return self._deferred.add(self._prepare(entry, arguments, keywords, is_deferred=True), make_dag)
 
     @cached_property
-    def _may_inspect(self) -> bool:
+    def _own_code(self) -> list[CodeType]:
         with _unobserved():
-            return any(may_inspect(function.__code__) for function in own_functions(self._task))
+            return [function.__code__ for function in own_functions(self._task)]
 
     def _prepare(
         self,
@@ -305,7 +305,7 @@ class TaskCaller:
             returned.data[RETURNED] = (self._resolve(returned_by(returned.data)),)
         else:
             returned = self._resolve(returned)
-        self._deferred.finish()
+        self._deferred.finish(self._unread)
         for key in [*self._unused_waits]:
             self.cancel(key)
         for key in self._awaited_keys & self._unread.keys():
@@ -324,7 +324,8 @@ class TaskCaller:
     def _resolve(self, returned: Any) -> Any:
         """The returned value with results in place of handles. Large results do not pass through this process."""
         handles = _handles_in(returned)
-        ends = [self._completed(each._key) for each in handles]
+        keys = [each._key for each in handles]  # Deferred calls start here, before any is awaited.
+        ends = [*map(self._completed, keys)]
         is_whole = isinstance(returned, CallHandle) and not returned._path and not ends[0].is_map and ends[0].count
         is_large = any(len(end.values) < end.count or any(each.blob for each in end.values) for end in ends)
         if self._may_forward and (is_whole or is_large):
