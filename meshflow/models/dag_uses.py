@@ -72,7 +72,7 @@ def may_inspect(codes: Iterable[CodeType]) -> bool:
 
 @lru_cache(maxsize=1024)
 def _uses_of_any_value(code: CodeType) -> frozenset[Use]:
-    uses = set()
+    uses: set[Use] = set()
     for part in byte_code.nested(code):
         uses.update(_use_by(each) for each in dis.get_instructions(part) if each.opname != "POP_TOP")
         if "start_dag" in part.co_names:

@@ -1,5 +1,7 @@
 """Whenever the history becomes full or unavailable, the node gets the answers of a store that works."""
 
+import shutil
+import sqlite3
 from contextlib import closing
 
 import pytest
@@ -8,6 +10,7 @@ from meshflow.errors import StoreFull, StoreUnavailable
 from meshflow.protocol import requests as ask
 from meshflow.protocol.records import Batch, RunRecord, State
 from meshflow.session.history import overflow
+from meshflow.session.history.history_file import HistoryFile
 from meshflow.session.history.mirror import MirroredStore
 from meshflow.store.base import ELECTION_S
 from meshflow.store.memory import MemoryStore
@@ -133,3 +136,57 @@ def test_value_stays_in_the_history_while_the_log_keeps_its_room(history, tmp_pa
     with closing(overflow.OverflowStore(history, tmp_path / "history", tmp_path)) as store:
         assert [store.perform([each])[0] for each in WRITES + READS] == expected()
         assert (store.lacks_values, store.has_moved) == (not is_kept, False)
+
+
+@pytest.fixture
+def file(tmp_path):
+    """A history in a real file, and its path."""
+    path = tmp_path / "state" / "store.sqlite"
+    with closing(HistoryFile(path, busy_s=0.01)) as history:
+        history.perform(BEFORE)
+        yield history, path
+
+
+@pytest.mark.parametrize("count", [2, 6, len(WRITES) - 1])
+@pytest.mark.parametrize("fault", ["locked", "removed", "replaced"])
+def test_runs_move_when_the_file_stays_unavailable(file, tmp_path, request, fault, count):
+    history, path = file
+    now = 0.0
+    store = overflow.OverflowStore(history, path, tmp_path, lambda: now)
+    request.addfinalizer(store.close)
+    answers = store.perform(WRITES[:count])
+    if fault == "locked":
+        other = sqlite3.connect(path)
+        request.addfinalizer(other.close)
+        other.execute("BEGIN EXCLUSIVE")
+    else:
+        shutil.rmtree(path.parent)
+    if fault == "replaced":
+        successor = HistoryFile(path)
+        request.addfinalizer(successor.close)
+        successor.perform(BEFORE)
+
+    with pytest.raises(StoreUnavailable):
+        store.perform(WRITES[count:])
+    store.perform([ask.LoadRun(EARLIER)])  # A read does not end the outage.
+    now = ELECTION_S
+    answers += store.perform([*WRITES[count:], *READS])
+    assert answers == expected()
+    if fault == "replaced":
+        history.close()
+        with closing(HistoryFile(path)) as reader:
+            assert [each.run for each in reader.perform([ask.ListRuns()])[0]] == [EARLIER]
+
+
+def test_short_outages_do_not_add_up(file, tmp_path):
+    history, path = file
+    now = 0.0
+    store = overflow.OverflowStore(history, path, tmp_path, lambda: now)
+    for write in WRITES[:3]:
+        with closing(sqlite3.connect(path)) as other:
+            other.execute("BEGIN EXCLUSIVE")
+            with pytest.raises(StoreUnavailable):
+                store.perform([write])
+        store.perform([write])
+        now += ELECTION_S
+    assert not store.has_moved

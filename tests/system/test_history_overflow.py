@@ -57,10 +57,10 @@ def test_history_keeps_the_run_without_the_values_that_do_not_fit(host):
     assert "note" not in run(host, 100_000)
 
 
-@pytest.mark.parametrize(("left", "listed"), [(100_000, [[], ["cancelled"]]), (20_000_000, [[]])])
-def test_run_goes_on_when_its_own_task_fills_the_disk(host, disk, left, listed):  # noqa: F811
+@pytest.mark.parametrize("left", [100_000, 20_000_000])
+def test_run_goes_on_when_its_own_task_fills_the_disk(host, disk, left):  # noqa: F811
     note = run(host, 100_000, f"filler={disk}/filler", f"left={left}")
     assert "is not kept" in note
     (disk / "filler").unlink()
-    assert states(host) in listed
+    assert states(host) == []
     assert "note" not in run(host, 100_000)

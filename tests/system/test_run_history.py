@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import signal
 import subprocess
 from contextlib import contextmanager
@@ -11,7 +12,9 @@ import pytest
 from meshflow.config.config import Config
 from meshflow.errors import UsageError
 from meshflow.machines import local_node
+from meshflow.network.folder import state_path
 from meshflow.protocol.records import State
+from meshflow.session.history.locks import CommandLocks, lock_folder
 from tests.patience import PATIENCE_S
 from tests.store.mongod_standin import MongodStandIn
 from tests.system.network_disk import network_disk
@@ -273,7 +276,26 @@ def test_run_completes_although_its_remote_history_is_lost(host, lost, request, 
         assert process.wait(PATIENCE_S) == 0
     output = capfd.readouterr()
     assert output.out.endswith("6.0\n")
-    assert "the rest of this run is not kept" in output.err
+    assert "this run is not kept" in output.err
+
+
+def test_run_completes_although_its_history_is_removed(host, capfd):
+    with waiting_run(host) as (process, _):
+        shutil.rmtree(host.environment["MESHFLOW_STATE_DIR"])
+        (host.work / "gate").touch()
+        assert process.wait(PATIENCE_S) == 0
+    output, errors = capfd.readouterr()
+    assert "6.0" in output
+    assert "is not kept" in errors
+
+
+def test_run_that_has_gone_on_elsewhere_is_not_offered_for_a_retry(host):
+    ok(host, "run", "scan")
+    with waiting_run(host) as (_, node):
+        (locks,) = CommandLocks.all_in(lock_folder(state_path("default", host.environment)))
+        locks.note_moved()
+        os.kill(node, signal.SIGKILL)
+    assert states(host) == ["completed"]
 
 
 def test_connect_runs_on_that_mesh(host):

@@ -77,6 +77,14 @@ def remove(store: Store, requests: Sequence[Request]) -> None:
         pass
 
 
+def remove_runs_of(store: Store, command: str) -> bool:
+    """Remove the ended runs of a command. Returns whether it has had any in this store."""
+    items = [entry.value for entry in HISTORY.read(store.perform([HISTORY.all()])[0])]
+    removals = [RemoveRun(item.run) for item in items if item.command == command and item.run is not None]
+    remove(store, removals)
+    return bool(removals)
+
+
 def _measured_entries(store: Store, living: Set[str]) -> list[Entry[HistoryItem]]:
     """The entries, from the newest. The size of a run is noted when it is final."""
     entries, notes = HISTORY.read(store.perform([HISTORY.all()])[0]), []

@@ -5,6 +5,7 @@ The logs get the entries that an owner writes for a cancelled run. No user code 
 Invariants:
 1. Only the runs of a command whose node has stopped are ended.
 2. Any step may be repeated, also by several processes at once: the record of the workflow run changes last.
+3. Runs that have gone on in a temporary store are removed, because a retry would repeat their finished tasks.
 """
 
 import time
@@ -32,6 +33,7 @@ from meshflow.protocol.records import (
 )
 from meshflow.protocol.requests import Append, GetBlob, ListNodes, ListRuns, LoadRun, ReadLog, UpdateRun
 from meshflow.session.history import NODE_NAME
+from meshflow.session.history.bound import remove_runs_of
 from meshflow.session.history.locks import CommandLocks
 from meshflow.store.base import Store
 
@@ -51,7 +53,10 @@ def end_runs_of_dead_commands(store: Store, folder: Path, wait_s: float = _NODE_
     for locks in CommandLocks.all_in(folder):
         if not locks.has_ended(wait_s) or (age_s := locks.age_s()) is None:
             continue
-        if end_runs(store, locks.id) or age_s > _FORGET_S:
+        has_runs = end_runs(store, locks.id)
+        if locks.has_moved():
+            has_runs |= remove_runs_of(store, locks.id)
+        if has_runs or age_s > _FORGET_S:
             locks.remove()
 
 

@@ -2,7 +2,7 @@
 
 A command holds a lock on the file `<id>`, and its node holds one on `<id>.node`. The kernel releases a lock however its
 process ends. The files are removed after the runs of the command have ended, so a file without a lock means that runs
-may have been left open.
+may have been left open. The empty file `<id>.moved` means that they have gone on outside of the history.
 """
 
 import os
@@ -37,6 +37,7 @@ class CommandLocks:
     def __init__(self, folder: Path, id: str) -> None:
         self.id = id
         self._command, self._node = folder / id, folder / f"{id}{_NODE_SUFFIX}"
+        self._moved = folder / f"{id}.moved"
 
     @classmethod
     def all_in(cls, folder: Path) -> "list[CommandLocks]":
@@ -69,6 +70,15 @@ class CommandLocks:
             time.sleep(_POLL_S)
         return True
 
+    def note_moved(self) -> None:
+        """The runs go on in a temporary store, so what the history has of them is outdated."""
+        with suppress(OSError):
+            self._moved.touch()
+
+    def has_moved(self) -> bool:
+        """Whether `note_moved` was called."""
+        return self._moved.exists()
+
     def age_s(self) -> float | None:
         """The time since the start of the command; None: the files were removed."""
         try:
@@ -78,7 +88,7 @@ class CommandLocks:
 
     def remove(self) -> None:
         """Note that the command has left no open run."""
-        for path in (self._node, self._command):
+        for path in (self._node, self._command, self._moved):
             with suppress(OSError):
                 path.unlink()
 

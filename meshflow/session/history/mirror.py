@@ -30,7 +30,8 @@ from meshflow.protocol.requests import (
     Request,
 )
 from meshflow.session.connection.mesh import NoMesh
-from meshflow.store.base import ELECTION_S, Store
+from meshflow.session.history.outage import Outage
+from meshflow.store.base import Store
 
 _OUTAGES = (StoreUnavailable, NoMesh)
 
@@ -39,17 +40,19 @@ class MirroredStore:
     """Passes requests on to `history`, until it has been away for longer than an election or a restart takes."""
 
     lacks_values = False
-    """As in `OverflowStore`."""
+    was_unavailable = True
+    """These two are as in `OverflowStore`."""
 
     def __init__(self, history: Store, mirror: Store, now: Callable[[], float] = time.monotonic) -> None:
         self._history = history
         self._mirror = mirror
         self._now = now
         self._is_complete = True
-        self._failing_since: float | None = None
+        self._outage = Outage(now)
         self.runs: dict[RunId, None] = {}
         """The workflow runs and dag runs of the command."""
         self.has_moved = False
+        self.on_move: Callable[[], None] = lambda: None
 
     def perform(self, requests: Sequence[Request]) -> list[Answer]:
         """See `Store.perform`."""
@@ -59,14 +62,13 @@ class MirroredStore:
         try:
             answers = self._history.perform(requests)
         except _OUTAGES as problem:
-            if self._failing_since is None:
-                self._failing_since = began_at
-            if not self._is_complete or self._now() - self._failing_since < ELECTION_S:
+            self._outage.note_failure(began_at)
+            if not (self._is_complete and self._outage.is_long):
                 raise StoreUnavailable(str(problem)) from problem
             self.has_moved = True
+            self.on_move()
             return self.perform(requests)
-        if not all(isinstance(each, READS) for each in requests):  # A store with a full disk still answers reads.
-            self._failing_since = None
+        self._outage.note_success(requests)
         if self._is_complete:
             self._update_mirror(requests, answers)
         return answers

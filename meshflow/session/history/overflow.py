@@ -1,6 +1,7 @@
 """Lets a foreground run go on when the disk of the history has no room. What does not fit goes to a temporary store.
 
 First only large values go there. If the history cannot even take the log, the runs of the command move there too.
+They also move if the file of the history stays locked or was removed.
 
 Invariants:
 1. The node reads back all that it has written, wherever that is.
@@ -8,14 +9,15 @@ Invariants:
 3. Nothing leaves the history for a disk that has no room either.
 """
 
-from collections.abc import Iterator, Sequence
+import time
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
 from typing import cast
 
 from meshflow.core.upkeep.result_generations import is_generation
-from meshflow.errors import StoreError, StoreFull
+from meshflow.errors import StoreError, StoreFull, StoreUnavailable
 from meshflow.ids import RunId, workflow_of
 from meshflow.protocol import parts
 from meshflow.protocol.keys import RESULT_PREFIXES
@@ -39,6 +41,7 @@ from meshflow.protocol.requests import (
     Request,
     WriteOutput,
 )
+from meshflow.session.history.outage import Outage
 from meshflow.store.base import Asks, Store, perform_asks, perform_with_follow_ups
 from meshflow.store.document import SECTIONS
 from meshflow.store.reserve import free_bytes
@@ -53,10 +56,12 @@ _LEFT_BYTES = 32 * 1024 * 1024
 class OverflowStore:
     """Passes requests on to `history`, whose file is at `path`. The temporary store is created in `folder`."""
 
-    def __init__(self, history: Store, path: Path, folder: Path) -> None:
+    def __init__(self, history: Store, path: Path, folder: Path, now: Callable[[], float] = time.monotonic) -> None:
         self._history = history
         self._path = path
         self._folder = folder
+        self._now = now
+        self._outage = Outage(now)
         self._was_full = False
         """Whether a write has failed. A quota does not show in the free space."""
         self._blobs: set[tuple[RunId, str]] = set()
@@ -64,6 +69,9 @@ class OverflowStore:
         self.runs: dict[RunId, None] = {}
         """The workflow runs and dag runs of the command."""
         self.has_moved = False
+        self.on_move: Callable[[], None] = lambda: None
+        self.was_unavailable = False
+        """Whether the cause of the move was an outage, and not a lack of room."""
 
     @property
     def lacks_values(self) -> bool:
@@ -82,6 +90,20 @@ class OverflowStore:
                 self.runs[request.record.run] = None
             elif isinstance(request, CopyDocument):  # A retry gets its data store before its record.
                 self.runs[request.run] = None
+        began_at = self._now()
+        try:
+            answers = self._route(asks, requests)
+        except StoreUnavailable:
+            self._outage.note_failure(began_at)
+            if self.has_moved or not (self._outage.is_long and self._has_temporary_room()):
+                raise
+            self._move_runs()
+            self.was_unavailable = True
+            return self._route(asks, requests)
+        self._outage.note_success(requests)
+        return answers
+
+    def _route(self, asks: Asks, requests: Sequence[Request]) -> list[list[Answer]]:
         if self.has_moved and all(map(self._is_for_moved_runs, requests)):
             return perform_asks(self._temporary, asks)
         if not self.has_moved and not any(map(self._is_for_temporary_blob, requests)):
@@ -146,7 +168,10 @@ class OverflowStore:
             needed_bytes = 2 * (len(blob.data) + _LEFT_BYTES)  # The write-ahead log takes a second copy.
         else:
             return False
-        room_bytes = free_bytes(self._path)
+        try:
+            room_bytes = free_bytes(self._path)
+        except OSError:  # The history reports that it was removed.
+            return False
         return self._was_full or (room_bytes < needed_bytes and room_bytes + len(blob.data) < free_bytes(self._folder))
 
     def _answer_for_blob(self, request: Request) -> Answer:
@@ -171,6 +196,7 @@ class OverflowStore:
     def _move_runs(self) -> None:
         self._temporary.perform([request for run in self.runs for request in _copy_of_run(self._history, run)])
         self.has_moved = True
+        self.on_move()
 
     def _is_for_moved_runs(self, request: Request) -> bool:
         """Whether the temporary store alone can answer. Earlier runs, code and sent values are still in the history."""

@@ -11,10 +11,11 @@ from typing import TYPE_CHECKING
 
 from meshflow.config.config import Config
 from meshflow.node.store_locator import GivenStore
-from meshflow.protocol.requests import RemoveNodes, RemoveRun
+from meshflow.protocol.requests import RemoveNodes
 from meshflow.protocol.resources import size_text
 from meshflow.session.history import bound
 from meshflow.session.history.command_store import CommandStore
+from meshflow.session.history.history_file import HistoryFile
 from meshflow.session.history.interrupted import end_runs, end_runs_of_dead_commands
 from meshflow.session.history.locks import CommandLocks
 from meshflow.session.history.overflow import OverflowStore
@@ -45,13 +46,14 @@ class Recorder:
         self._path = sqlite_path(place.url, None) if place.url and not is_mongo(place.url) else None
         with ExitStack() as opened:
             opened.enter_context(place.command_locks.hold_as_node())
-            self._store = _open(place)
+            self._store = _open_remote(place) if self._path is None else HistoryFile(self._path)
             _check_writing(self._store, _REMOTE_ANSWER_S if self._path is None else BUSY_S)
             opened.callback(self._store.close)
             if self._path is not None and shutil.disk_usage(self._path).free < RESERVED_BYTES:
                 raise CannotKeep(f"the disk of {self._path} is nearly full")
             self._opened = opened.pop_all()
         self._fallback = _with_fallback(self._store, self._path, Path(place.temporary_folder))
+        self._fallback.on_move = place.command_locks.note_moved
         self._view = CommandStore(
             self._fallback,
             place.command,
@@ -62,9 +64,11 @@ class Recorder:
 
     def gaps(self) -> str:
         """A note about what the history lacks; empty: nothing."""
-        cause = f"the disk of {self._path} had no room" if self._path else "the store of your mesh was unavailable"
+        cause = f"the disk of {self._path} had no room"
+        if self._fallback.was_unavailable:
+            cause = f"the store {self._path or 'of your mesh'} was unavailable"
         if self._fallback.has_moved:
-            return f"{cause}, so the rest of this run is not kept; if it is listed as cancelled, do not retry it"
+            return f"{cause}, so this run is not kept, and cannot be retried"
         if self._fallback.lacks_values:
             return f"{cause}, so this run is kept without some large results; a retry would compute them again"
         return ""
@@ -76,7 +80,7 @@ class Recorder:
         with self._view.in_use, self._opened:
             end_runs(store, place.command, time.time())
             if self._fallback.has_moved:
-                bound.remove(store, [*map(RemoveRun, self._fallback.runs)])
+                bound.remove_runs_of(store, place.command)
             place.command_locks.remove()
             bound.note_cached(store, place.command, self._view.cached)
             end_runs_of_dead_commands(store, folder, wait_s=0.0)
@@ -101,9 +105,9 @@ def _with_fallback(history: Store, path: Path | None, folder: Path) -> "Overflow
     return MirroredStore(history, SqliteStore(folder / "mirror.sqlite"))
 
 
-def _open(place: Place) -> Store:
+def _open_remote(place: Place) -> Store:
     if place.url:
-        return open_store(place.url, is_alone=True)
+        return open_store(place.url)
     from meshflow.session.connection.connect import open_mesh
 
     config = Config()
