@@ -46,16 +46,15 @@ def test_gc_threshold_set_inside_context_is_kept() -> None:
 
 
 def test_settle_freezes_existing_objects_only_inside_context() -> None:
+    """They stay frozen: `gc.unfreeze` would also undo the freeze of `conftest.py`, and slow down all later tests."""
+    gc.collect()
     rarely = RareCollection()
     count = gc.get_freeze_count()
-    try:
+    rarely.settle()
+    assert gc.get_freeze_count() == count  # In the program of somebody else.
+    with rarely:
         rarely.settle()
-        assert gc.get_freeze_count() == count  # In the program of somebody else.
-        with rarely:
-            rarely.settle()
-        assert gc.get_freeze_count() > count
-    finally:
-        gc.unfreeze()
+    assert gc.get_freeze_count() > count
 
 
 def test_a_collector_removes_garbage_far_below_the_thresholds() -> None:
