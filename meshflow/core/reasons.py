@@ -318,6 +318,8 @@ def of_waiting(task: Task, subject: str, nodes: Sequence[Node], wait: Wait = UNK
     match wait.state:
         case TaskState.LIMITED if task.limit:
             return _of_limit(task, subject)
+        case TaskState.DEFERRED:
+            return Reason("upstream_pending", subject, "waits until no later step can need its files", task.queued_at)
         case TaskState.TAKEOVER:
             text = f"waits until node {wait.owner}, which has taken over its run, knows which tasks are running"
             return Reason("starting", subject, text, task.queued_at)

@@ -37,6 +37,8 @@ class TaskState(IntEnum):
     """The task has its final state."""
     AWAITING = 11
     """A `wait_for` has neither got its value nor timed out."""
+    DEFERRED = 12
+    """The task removes temporary files that a kept step may still need."""
 
 
 class Mismatch(IntEnum):

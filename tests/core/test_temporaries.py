@@ -57,9 +57,14 @@ class World:
         self.chance, self.noisy = chance, noisy
         self.files, self.receipts, self.contents, self.serial = {}, {}, {}, count()
         self.ran, self.broken = [], ()
+        self.slow = ()
+        """Jobs with these names end only when no others are left."""
+        self.files_at = {}
+        """The files that the last job of each name has found."""
 
     def work(self, job):
         name = job.name.partition("[")[0]
+        self.files_at[job.name] = {*self.files}
         known = {}
         for each in job.inputs:
             known |= json.loads(each.value.inline or "{}")
@@ -124,7 +129,8 @@ class World:
                 if self.chance.random() < takeovers:
                     log += driven.write().entries
                     break
-                report = self.work(jobs.pop(self.chance.randrange(len(jobs))))
+                quick = [at for at, job in enumerate(jobs) if job.name not in self.slow]
+                report = self.work(jobs.pop(self.chance.choice(quick or range(len(jobs)))))
                 effects = driven.report(report, first=next(numbers))
 
     def queued(self, driven):
@@ -149,6 +155,7 @@ def test_any_order_gives_consistent_files_and_a_second_run_does_nothing(noisy, f
                 assert inputs == {name: world.receipts[name][1] for name in inputs}, (seed, turn)
             if turn and not noisy:
                 assert sorted(name for name in world.ran if not name.startswith(TEMPORARY)) == sorted(gone)
+                assert len(world.ran) == len({*world.ran}), (seed, turn)
             replayed = DagRun(spec, keep_going=True)
             for entry in log:
                 replayed.apply(entry)
@@ -166,3 +173,27 @@ def test_maker_that_fails_the_second_time_blocks_its_reader():
     assert (fold.is_done, ending(fold)[0]) == (True, State.FAILED)
     assert [name for name in ("merge[0]", "merge[1]") if name in world.files] == ["merge[1]"]
     assert fold.states[fold.tasks.names.index("merge[0]")] is State.STOPPED
+
+
+@pytest.mark.parametrize("follows", [True, False])
+@pytest.mark.parametrize(("slow", "takeovers"), [("merge", 0.0), ("merge[1]", 0.0), ("merge[1]", 0.2)])
+def test_file_stays_while_its_kept_reader_may_have_to_run(slow, takeovers, follows):
+    spec = pipeline(follows=follows)
+    world = World(random.Random(0), ())
+    world.run(spec, 0.0)
+    world.files["trim[2]"] = world.receipts["trim[2]"][1]
+    del world.files["merge[1]"]
+    world.slow = (slow,)
+    fold, _ = world.run(spec, takeovers)
+    assert (fold.is_done, world.ran) == (True, ["align[2]", "merge[1]"])
+    assert not [name for name in world.files if name.startswith(TEMPORARY)]
+
+
+def test_file_waits_neither_for_other_rows_nor_for_the_successors_of_a_reader_that_has_run():
+    spec = pipeline(follows=True)
+    world = World(random.Random(0), ())
+    world.slow = ("merge[1]",)
+    for _ in range(2):
+        world.run(spec, 0.0)
+        assert [name for name in world.files_at["merge[1]"] if name.startswith(TEMPORARY)] == ["align[2]"]
+        del world.files["merge[1]"], world.files["stats[0]"]

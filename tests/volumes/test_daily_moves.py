@@ -246,9 +246,7 @@ class Days:
                 self.check_idle(only=only, until=until)
             return run
 
-        # The readers of a new temporary file are kept if it equals the old one. It may be gone when one must run.
-        new = {name for name, key in model.keys(ran).items() if name.startswith(TEMPORARY) and key not in model.seen}
-        assert all(started.count(name) <= 1 + (name in new) for name in ran), "a command has run twice"
+        assert sorted(started) == sorted(ran), "a command has run twice"
         assert plan["run"] - stopped - ran == set(), "the dry run has named too much"
         assert ran - plan["run"] - plan["may_run"] == set(), "the dry run has named too little"
         assert plan["run"] or not plan["may_run"], "the dry run has doubts without a cause"

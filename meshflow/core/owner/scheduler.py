@@ -29,6 +29,7 @@ from meshflow.core.owner.task_states import (
     AWAITING,
     BACKOFF,
     CHAINED,
+    DEFERRED,
     ENDED,
     LIMITED,
     PAUSED,
@@ -61,6 +62,7 @@ from meshflow.protocol.records import (
 from meshflow.protocol.waits import TaskState
 
 if TYPE_CHECKING:
+    from meshflow.core.owner.removals import Removals
     from meshflow.core.owner.value_waits import ValueWaits
 
 _ENTRY_BYTES = 96
@@ -87,6 +89,7 @@ class DagScheduler:
         """None until the first task of `wait_for` is ready."""
         self._queueing = queueing
         self._retry_at: Deadlines[int] | None = None
+        self._removals: Removals | None = None
         self._barriers: deque[_Barrier] = deque()
 
     # --- entries ---
@@ -123,6 +126,10 @@ class DagScheduler:
                 states.move([each for each in states.select(tasks, ENDED) if not self._has_ended(each)], UPSTREAM)
         if step is not NOTHING:
             self._follow(step)
+        if self._removals is not None:
+            released = states.select(self._removals.release(_ended_by(entry, step)), DEFERRED)
+            if released:
+                self._route(released, is_new=True)
         return step
 
     def _has_ended(self, task: int) -> bool:
@@ -191,6 +198,8 @@ class DagScheduler:
         self.states.move(tasks, READY)
         if self._retry_at is not None:
             tasks = self._hold(tasks, self._retry_at, BACKOFF)
+        if self.fold.temporaries.absent:
+            tasks = self._hold_removers(tasks)
         if is_new and tasks:
             self.record(TasksQueued(tuple(tasks)))
         shapes = self.fold.tasks.shapes
@@ -213,6 +222,12 @@ class DagScheduler:
         """Move the tasks that are `held` to the state. Returns the others."""
         self.states.move([task for task in tasks if task in held], state)
         return [task for task in tasks if task not in held]
+
+    def _hold_removers(self, tasks: Sequence[int]) -> list[int]:
+        from meshflow.core.owner.removals import Removals  # Few runs need it.
+
+        self._removals = self._removals or Removals(self.fold)
+        return self._hold(tasks, self._removals.hold_back(tasks), DEFERRED)
 
     def _hold_for_values(self, tasks: Sequence[int]) -> list[int]:
         from meshflow.core.owner.value_waits import ValueWaits  # Few runs need it.
@@ -294,6 +309,8 @@ class DagScheduler:
         state = self.states.codes[task]
         if state == BACKOFF:
             return self._retry_at is not None and task in self._retry_at
+        if state == DEFERRED:
+            return self._removals is not None and self._removals.is_holding(task)
         if state == AWAITING:
             return self.value_waits is not None and self.value_waits.is_holding(task)
         if state == UNLOGGED:
@@ -308,6 +325,15 @@ class DagScheduler:
         if self.value_waits:
             due = min(due, self.value_waits.deadline())
         return min(due, self.limits.deadline()) if self.limits else due
+
+
+def _ended_by(entry: Entry, step: Step) -> list[int]:
+    ended = [end.task for end in step.ended]
+    if isinstance(entry, PackEnded):
+        ended += entry.tasks
+    elif isinstance(entry, TaskEnded) and not entry.retry:
+        ended.append(entry.task)
+    return ended
 
 
 def _states_in_log(fold: DagRun) -> bytearray:

@@ -216,7 +216,7 @@ class DagRun(TaskGraph):
         ]
 
     def _has_ended(self, task: int) -> bool:
-        """As `_is_complete`, in a stopping run, which does not count the ends of instances."""
+        """As `is_complete`, in a stopping run, which does not count the ends of instances."""
         return all(self.states[each].is_final for each in (task, *self.instances(task)))
 
     def is_open(self, task: int) -> bool:
@@ -378,7 +378,7 @@ class DagRun(TaskGraph):
         self._pending_children[dag.result] += 1  # A later call may get the result at any time.
         for parent, child, _ in dag.edges:
             self._pending_children[parent] += 1
-            self._pending_parents[child] += not self._is_complete(parent)
+            self._pending_parents[child] += not self.is_complete(parent)
         if self.stop is not Stop.NONE:
             return Step(self.ready())
         unblocked = [task for task in tasks if self._parents[task] and not self._pending_parents[task]]
@@ -422,7 +422,7 @@ class DagRun(TaskGraph):
                 return self._end_unstarted((task,))
             return NOTHING if entry.links is None else self._await_rows(task)
         if entry.temporary is not None:
-            self.temporaries.note_end(task, entry.temporary)
+            self.temporaries.note_end(task, self.mapped_of(task), entry.temporary)
             self._retain(self.mapped_of(task))
         outcome = read_outcome(entry) if entry.facts or entry.reason else PLAIN  # Plain tasks make no call.
         if not entry.attempt and outcome.cause is Cause.LEFT_OUT:
@@ -463,7 +463,7 @@ class DagRun(TaskGraph):
         for parent in self.followed(task):
             if (parent, task) in self._opened:
                 del self._opened[parent, task]
-                self._pending_parents[task] += not self._is_complete(parent)
+                self._pending_parents[task] += not self.is_complete(parent)
         self._waiting[task] = None
         self._pending_parents[task] += 1
         return self._release_all([task])
@@ -605,7 +605,7 @@ class DagRun(TaskGraph):
         self._parents[child] = ((parent, slot), *self._parents[child])
         self._children[parent] = (*self._children[parent], child)
         self._pending_children[parent] += 1
-        self._pending_parents[child] += not self._is_complete(parent)
+        self._pending_parents[child] += not self.is_complete(parent)
 
     def _reopen(self, task: int, *, is_held: bool) -> list[int]:
         """Returns the tasks that wait for this one again."""
@@ -676,7 +676,7 @@ class DagRun(TaskGraph):
         for counts in (self.attempts, self._pending_children):
             counts += [0] * count
         # A parent may run again just now.
-        self._pending_parents += [sum(not self._is_complete(parent) for parent, _ in shared)] * count
+        self._pending_parents += [sum(not self.is_complete(parent) for parent, _ in shared)] * count
         self._parents += [shared] * count
         self._children += [()] * count
         if linked and task not in self._waiting:
@@ -701,7 +701,7 @@ class DagRun(TaskGraph):
             self._children[parent] = (*self._children[parent], *added)
             self._pending_children[parent] += len(added)
 
-    def _is_complete(self, task: int) -> bool:
+    def is_complete(self, task: int) -> bool:
         """Whether a task has ended, with all its instances."""
         return self.states[task].is_final and not self._pending_instances.get(task)
 
@@ -709,7 +709,7 @@ class DagRun(TaskGraph):
         """Let a child wait no longer for the instances of a parent."""
         if (parent, child) not in self._opened:
             self._opened[parent, child] = None
-            self._pending_parents[child] -= not self._is_complete(parent)
+            self._pending_parents[child] -= not self.is_complete(parent)
 
     def _release(self, task: int) -> None:
         """Remove the value of a task that is no longer needed. Values of up to 64 KiB for each of many thousand tasks

@@ -168,6 +168,11 @@ class TaskGraph:
             each for each in self._successors(task) if not self.is_split(each) or name in (shapes[each].splits or ())
         ]
 
+    def later_steps(self, step: int) -> list[int]:
+        """The tasks of the dag that come after this one, directly or not, without instances and called tasks."""
+        count = len(self.spec.tasks)
+        return _reached([step], lambda task: [child for child in self._children[task] if child < count])
+
     def above(self, tasks: Iterable[int]) -> list[int]:
         """The tasks and instances of whose results these get something, directly or not."""
 

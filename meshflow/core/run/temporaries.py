@@ -19,14 +19,23 @@ class Temporaries:
         self.changed: dict[int, None] = {}
         """Those of them that have made other files, until their consequences are in the log."""
         self._made: dict[int, Temporary] = {}
+        self._absent_counts: dict[int, int] = {}
+        """The number of absent files of each maker, and of each map of makers."""
 
     @property
     def may_lack(self) -> bool:
         """Whether a step that runs may miss one of the files."""
         return bool(self.absent or self.remade)
 
-    def note_end(self, task: int, made: Temporary) -> None:
-        """A maker has completed."""
+    def lacks_outputs(self, task: int) -> bool:
+        """Whether a task, or one of its instances, is kept without some of its outputs."""
+        return bool(self._absent_counts.get(task))
+
+    def note_end(self, task: int, mapped: int, made: Temporary) -> None:
+        """A maker has completed. `mapped` is its mapped task, or the task itself."""
+        change = len(made.absent) - self._absent_counts.get(task, 0)
+        self._absent_counts[mapped] = self._absent_counts.get(mapped, 0) + change
+        self._absent_counts[task] = len(made.absent)
         earlier, self._made[task] = self._made.get(task), made
         for name in () if earlier is None else earlier.absent:
             self.absent.pop(name, None)
