@@ -197,3 +197,21 @@ def test_file_waits_neither_for_other_rows_nor_for_the_successors_of_a_reader_th
         world.run(spec, 0.0)
         assert [name for name in world.files_at["merge[1]"] if name.startswith(TEMPORARY)] == ["align[2]"]
         del world.files["merge[1]"], world.files["stats[0]"]
+
+
+@pytest.mark.parametrize("broken", ["align[2]", "index"])
+def test_run_ends_if_an_outdated_map_cannot_be_split_again(broken):
+    class Breaking(World):
+        def work(self, job):
+            if job.name in self.broken and self.ran:
+                return finished(job.attempt, State.FAILED)
+            return super().work(job)
+
+    spec = pipeline(follows=False)
+    world = Breaking(random.Random(0), ("trim",))
+    world.run(spec, 0.0)
+    del world.files["merge[1]"]
+    world.broken = (broken,)
+    fold, _ = world.run(spec, 0.0)
+    assert (fold.is_done, ending(fold)[0]) == (True, State.FAILED)
+    assert {fold.states[fold.tasks.names.index(name)] for name in ("index[0]", "merge[1]", "table")} == {State.STOPPED}

@@ -19,7 +19,8 @@ Invariants:
 8. A mapped task may *follow* a mapped parent: it is split as soon as an instance of this parent has selected it, and
    each of its instances has the parent's instance with the same number as its parent. Whether it does is in the log:
    in those of format 1, it never does.
-9. If large rows are lost, their mapped task is open again. Its instances stay, and wait for their new rows.
+9. If large rows are lost, their mapped task is open again. Its instances stay, and wait for their new rows. If
+   that split fails or is blocked, it blocks the instances that wait.
 10. A failure that the run goes on with (`failures.py`) *blocks* the tasks behind it: they are stopped without an
     attempt. Of a map with `skip_failed`, and of the maps that follow it, successors get the other instances' results.
 11. No failure or choice of a parent skips or blocks a task with `always`; rows that `--only` leaves out do, unless it
@@ -764,6 +765,7 @@ class DagRun(TaskGraph):
     def _unlock(self, entry: TaskEnded, *, is_renewed: bool) -> Step:
         """Update the children of a task that is done."""
         task, parent = entry.task, self._mapped.get(entry.task, entry.task)
+        is_renewed |= task in self._instances and task in self.missing.causes  # invariant 9
         if parent != task or is_renewed:
             self._pending_instances[parent] -= 1
         if not self._children[parent] and not entry.limit and not is_renewed and not self.missing.causes:
@@ -791,6 +793,9 @@ class DagRun(TaskGraph):
                 self.counts.end(ended[-1], is_mapped=False, is_called=child in self.calls.of_task)
                 if child in self._mapped:
                     self._pending_instances[self._mapped[child]] -= 1
+                elif child in self._instances:  # invariant 9
+                    self._pending_instances[child] -= 1
+                    released += self._instances[child]
             elif child in self._mapped or child in self._instances or self._may_run(child):
                 ready.append(child)
                 continue
@@ -830,6 +835,8 @@ class DagRun(TaskGraph):
     def _blocker(self, task: int) -> int | None:
         """The failed task because of which this one cannot run; None: it can."""
         causes, partial, spec = self.missing.causes, self.missing.partial, self.tasks.shapes[task]
+        if task in self._mapped and self._mapped[task] in causes:  # invariant 9
+            return causes[self._mapped[task]]
         for parent, slot in self._parents[task] if partial else ():
             if spec.always and not spec.has_files and slot in _ORDER_SLOTS:  # It only cleans up.
                 continue
