@@ -215,3 +215,14 @@ def test_run_ends_if_an_outdated_map_cannot_be_split_again(broken):
     fold, _ = world.run(spec, 0.0)
     assert (fold.is_done, ending(fold)[0]) == (True, State.FAILED)
     assert {fold.states[fold.tasks.names.index(name)] for name in ("index[0]", "merge[1]", "table")} == {State.STOPPED}
+
+
+def test_maker_that_runs_twice_gets_its_removed_input_again():
+    spec = pipeline(follows=True)
+    world = World(random.Random(0), ("trim",))
+    world.run(spec, 0.0)
+    world.files["align[4]"] = world.receipts["align[4]"][1]
+    del world.files["stats[3]"], world.files["stats[4]"]
+    world.slow = ("stats[4]",)
+    fold, _ = world.run(spec, 0.0)
+    assert (ending(fold), world.ran.count("align[3]")) == ((State.COMPLETED, ""), 2)

@@ -43,6 +43,6 @@ class Probes:
         return "" if self.is_due(task) else self._fold.needs.of(task, self._fold.tasks.shapes[task])
 
     def forget(self, tasks: Iterable[int]) -> None:
-        """These tasks get other inputs."""
+        """The inputs of these tasks may change."""
         for task in tasks:
             self.examined.pop(task, None)

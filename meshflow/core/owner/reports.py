@@ -131,6 +131,7 @@ class ReportHandler:
             effects += [] if end.follows else self._end_kept(end, report.kept)
             self._scheduler.make_ready(self._fold.open_of(self._fold.instances(end.task)))
         if end.temporary is not None:
+            self._placement.probes.forget((end.task,))  # If it must run again, its inputs may be removed by then.
             effects += self._recall(self._remakes.after(end))
         return effects
 
