@@ -198,6 +198,22 @@ def test_cleanup_waits_for_a_chained_task_that_may_be_running() -> None:
     assert driven.queued() == [4]
 
 
+def test_failure_that_is_retried_starts_no_chained_task() -> None:
+    driven = with_nodes(DrivenDag(dag("a b other", "a>b", task("other", retries=1))))
+    driven.hand_out(0)
+    driven.report(finished(*driven.hand_out(2, to=BOB), State.FAILED), by=BOB)
+    assert driven.fold.states[1] is State.WAITING
+
+
+def test_stop_does_not_start_a_chained_task_whose_parent_has_moved_to_another_node() -> None:
+    driven = in_a_row(2)
+    driven.hand_out(0)
+    driven.report(Returned(attempt(0)))
+    driven.hand_out(0, to=BOB)
+    driven.owner.ask_stop(Stop.STOP, "enough")
+    assert driven.fold.states == [State.RUNNING, State.STOPPED]
+
+
 def test_tasks_behind_the_failed_one_are_not_logged_as_started() -> None:
     driven = in_a_row()
     driven.hand_out(0)

@@ -100,6 +100,13 @@ def test_choice_of_user_holds_until_host_returns_or_another_is_chosen(start, is_
     assert server("new", start("new")) == UNCLAIMED
 
 
+def test_choice_of_user_outranks_a_former_name(start):
+    chosen = start("chosen")
+    chosen.rebind(AskFolder(1, FOLDER.identity, server="old", new_server="chosen"))
+    renamed = Member("renamed", "", host="renamed", folder_claims=FolderClaims("another view", ("old", "renamed")))
+    assert server("chosen", chosen, renamed) == Server("chosen", Claim.CHOSEN)
+
+
 def test_step_waits_while_successor_lacks_folder(start):
     tracker = start("new", admits_hosts=False)
     constraints = Constraints("task", folders=(FOLDER.place,))

@@ -3,11 +3,13 @@
 import shutil
 import sqlite3
 from contextlib import closing
+from unittest.mock import Mock
 
 import pytest
 
 from meshflow.errors import StoreFull, StoreUnavailable
 from meshflow.protocol import requests as ask
+from meshflow.protocol.inbox import inbox_of
 from meshflow.protocol.records import Batch, RunRecord, State
 from meshflow.session.history import overflow
 from meshflow.session.history.history_file import HistoryFile
@@ -118,6 +120,43 @@ def test_mirror_takes_over_after_a_long_outage(history, count):
     answers += store.perform([*WRITES[count:], *READS])
     differing = [each for each, own, right in zip(WRITES + READS, answers, expected(), strict=True) if own != right]
     assert differing == [ask.LoadRun(EARLIER), ask.ListRuns(is_open=True)]  # Only the earlier run is missing.
+
+
+def move_to_mirror(history, *requests):
+    """A store that has performed the requests, and has then lost its history for a while."""
+    store = MirroredStore(history, MemoryStore(), iter(range(0, 10_000, 100)).__next__)
+    store.on_move = Mock()
+    store.perform([*WRITES, *requests])
+    history.perform = unavailable
+    store.perform(READS)
+    store.on_move.assert_called_once()
+    del history.perform
+    return store
+
+
+def test_refused_write_does_not_disable_the_mirror(history):
+    refused = ask.ExtendField(RUN, "data", "a", (1,), "other token")
+    assert isinstance(move_to_mirror(history, refused).perform([refused])[0], ask.Refused)
+
+
+def test_mirror_has_what_the_run_has_read_of_other_runs(history):
+    read = ask.GetBlob(EARLIER, "value/kept")
+    assert move_to_mirror(history, read).perform([read]) == [b"k"]
+
+
+def test_value_that_is_sent_after_the_move_arrives(history):
+    store = move_to_mirror(history)
+    sent = Batch(inbox_of(RUN), 0, "sent", (), 7.0)
+    history.perform([ask.Append(sent)])
+    assert store.perform([ask.ReadLog(inbox_of(RUN))]) == [(sent,)]
+
+
+def test_runs_move_before_the_last_room_is_gone(history, tmp_path, monkeypatch):
+    monkeypatch.setattr(overflow, "free_bytes", lambda path: 10**10 if path == tmp_path else 20_000_000)
+    with closing(overflow.OverflowStore(history, tmp_path / "history", tmp_path)) as store:
+        store.on_move = Mock()
+        assert [store.perform([each])[0] for each in WRITES + READS] == expected()
+        store.on_move.assert_called_once()
 
 
 def test_mirror_that_has_missed_a_write_is_never_used(history):

@@ -5,6 +5,7 @@ import time
 from operator import attrgetter
 from types import SimpleNamespace
 
+import numpy as np
 import pytest
 
 from meshflow import task, wait, workflow
@@ -27,6 +28,11 @@ def purge(folder, options):
 @workflow
 def nightly(folder, days=1, options=None):
     return purge(folder, options or {"days": days})
+
+
+@workflow
+def brightest(frame):
+    return task(lambda frame: int(frame.max()), name="peak")(frame)
 
 
 def describe(dag):
@@ -71,6 +77,14 @@ def changing_argument(folder):
     handles = []
     for options["days"] in PLAN.tasks:
         handles.append(nightly(folder, options=options))
+    return handles
+
+
+def refilling_array(folder):
+    frame = np.empty(200_000)
+    handles = []
+    for frame[:] in PLAN.tasks:
+        handles.append(brightest(frame))
     return handles
 
 
@@ -151,6 +165,7 @@ def test_inspection_gives_what_plain_python_gives_and_runs_nothing(run, tmp_path
         (lambda folder: task(lambda days: -days, name="minus")(nightly(folder, PLAN.tasks[0])), -1, [1]),
         (lambda folder: nightly(folder, 1 + len(nightly(folder).tasks)), 2, [2]),
         (changing_argument, [1, 2], [1, 2]),
+        (refilling_array, [1, 2], []),
         (polling, ("purge_2", 2), [1, 2]),
         (gathering, [1, 2], [1, 2]),
         (naming_and_returning, [1, 2], [1, 2]),

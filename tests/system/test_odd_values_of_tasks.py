@@ -13,7 +13,7 @@ from functools import partial, reduce
 
 import pytest
 
-from meshflow import Client, task, wait_for, workflow
+from meshflow import Client, Volume, task, wait_for, workflow
 from meshflow.errors import AbortWorkflow, StopTask
 from meshflow.models import Action, MultiTaskData, TaskData
 from meshflow.models.datastore import DataStoreDocument
@@ -79,7 +79,13 @@ def check_views(client, run):
 
 
 def with_option(name):
-    return lambda value, *_: look_and_cancel(echo.options(**{name: value})())
+    def call(value, *_):
+        options = {name: value}
+        if name in ("inputs", "outputs", "log", "scratch"):  # The default volume is the folder of this file.
+            options["volume"] = Volume("lab", os.getcwd())
+        look_and_cancel(echo.options(**options)())
+
+    return call
 
 
 CALLS = {

@@ -57,3 +57,7 @@ def test_a_node_that_does_not_see_the_folder_reads_writes_and_keeps_results(mesh
         assert done.returncode == 0, done.stdout + done.stderr
         assert (data / "all").read_text().split() == ["1", "2", line]
     assert "2 ran, 1 kept" in done.stdout + done.stderr
+
+    refused = mesh.cli("rebind", str(data), "--from", "other", "--to", home.member.host)
+    assert refused.returncode != 0
+    assert "other still has a node" in refused.stderr
