@@ -113,6 +113,36 @@ def test_a_retry_repeats_only_the_element_that_failed(mesh: RealMesh, tmp_path: 
     assert (again.result(), notes(tmp_path)[7:]) == ([0, 1, 2, 3], ["measured 2"])
 
 
+def test_a_retry_repeats_no_task_of_a_chain_beside_which_another_task_failed(mesh: RealMesh, tmp_path: Path) -> None:
+    @task
+    def step(number, folder):
+        note(folder, str(number))
+        return number + 1
+
+    @task
+    def fail_after(count, folder):
+        while not os.path.exists(f"{folder}/mended"):
+            assert len(notes(Path(folder))) < count
+            time.sleep(0.001)
+
+    @workflow(warm=True)
+    def steps(folder: str, count: int):
+        fail_after(count, folder)
+        number = 0
+        for _ in range(40):
+            number = step(number, folder)
+        return number
+
+    for count in (2, 11, 20):
+        folder = tmp_path / str(count)
+        folder.mkdir()
+        run = mesh.client().submit(steps, {"folder": str(folder), "count": count})
+        assert finish(run) is State.FAILED
+        (folder / "mended").touch()
+        assert run.retry(same_code=True).result() == 40
+        assert notes(folder) == [*map(str, range(40))]
+
+
 def test_cache_matches_element_at_any_list_position(mesh: RealMesh, tmp_path: Path) -> None:
     @workflow
     def steps(folder: str, numbers: list[int]) -> Any:
