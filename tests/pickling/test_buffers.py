@@ -4,6 +4,7 @@ import gc
 import mmap
 import os
 import pickle
+import weakref
 from array import array
 from contextlib import suppress
 from typing import Any
@@ -198,7 +199,9 @@ def test_mapped_values_use_bounded_number_of_descriptors(monkeypatch: pytest.Mon
     buffers.files.clear()  # of other tests
     gc.collect()
     monkeypatch.setattr(buffers, "_MAX_OPEN", 3)
-    before = mapped()  # What earlier tests still hold counts, too.
+    monkeypatch.setattr(buffers, "_mappings", weakref.WeakSet())  # What earlier tests hold must not use up the limit.
+    monkeypatch.setattr(buffers.MemoryFile, "open_count", 0)
+    before = mapped()
     held: list[Any] = []
     for number in range(10):
         data = dump(numpy.full(LARGE, number))
