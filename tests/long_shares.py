@@ -17,7 +17,7 @@ import pytest
 from tests.patience import HANG_S, IS_LONG
 from tests.skips import LONG, needs
 
-SHARE_COUNT = 60
+SHARE_COUNT = 120
 LONG_HANG_S = 2 * HANG_S
 
 
