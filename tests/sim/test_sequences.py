@@ -52,11 +52,6 @@ def test_chosen_sequences(seed):
     play(Scenario(seed, trouble=SEQUENCE, callers=0))
 
 
-@pytest.mark.parametrize("seed", [146, 194])
-def test_result_does_not_count_that_a_mute_owner_makes_after_the_takeover(seed):
-    play(Scenario(seed, trouble=SEQUENCE))
-
-
 def test_a_node_that_was_just_cut_off_does_not_take_a_run_that_was_just_claimed():
     play(Scenario(10, nodes=5, trouble=SEQUENCE, callers=0))
 

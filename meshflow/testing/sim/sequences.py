@@ -4,8 +4,7 @@ A host is *healthy* except during its own fault and for `RECOVERY_S` after it. A
 
 1. All runs complete.
 2. A task that has started on a host does not start again as long as that host stays healthy. The exception is
-   an outdated job on an unhealthy host: TCP has delivered it late, or the host has not yet learnt that it has lost the
-   run.
+   the job of an earlier attempt that TCP delivers late to a host that is coming back.
 """
 
 import math
@@ -178,8 +177,7 @@ class FaultSequence:
             earlier = by_task.setdefault(again.attempt[:2], [])
             is_coming_back = not self._is_healthy(again.node, again.started_at, again.started_at)
             for first in [each for each in earlier if not each.has_planned_failure]:
-                is_outdated = again.attempt.attempt < first.attempt.attempt or again.attempt.epoch < first.attempt.epoch
-                is_late_job = is_coming_back and is_outdated
+                is_late_job = is_coming_back and again.attempt.attempt < first.attempt.attempt
                 require(
                     is_late_job or not self._is_healthy(first.node, first.started_at, again.started_at),
                     f"{first.name} of {first.attempt.run} has started on the healthy {self._name(first.node)} at "
