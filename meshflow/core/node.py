@@ -536,7 +536,7 @@ class Node:
         self.membership.loop_was_late(seconds, now, worked_s)
         if self.membership.may_seem_dead(seconds - worked_s) and not self.membership.is_starved(now):
             self._worker.woke_up(now)
-            self._runs.doubt()
+            self._runs.doubt(now)
             self._jobs_at = now
 
     def flush(self, now: float) -> list[Effect]:
@@ -623,7 +623,7 @@ class Node:
                 case OutdatedRefused(member=member):
                     self._refused[member.host] = member, now
                 case Refuted():
-                    self._runs.doubt()
+                    self._runs.doubt(now)
                 case MemberJoined(member=member):
                     self._refused.pop("" if member.is_keeper else member.host, None)
                     self._runs.node_joined(member.id, now)
@@ -636,7 +636,7 @@ class Node:
                     if member.id not in spared:
                         result += self._runs.node_gone(member.id, now, member if has_cut else None)
                     elif self._registry.stands_back:  # This node is cut off, so others may have taken its runs.
-                        self._runs.doubt()
+                        self._runs.doubt(now)
                 case _:
                     pass
         return result

@@ -86,11 +86,27 @@ def test_owner_in_doubt_holds_its_tasks_until_a_later_append_has_succeeded() -> 
     driven.begin()
     driven.log.add(Noted("before"))
     driven.log.flush(0.0)
-    driven.owner.doubt()
+    driven.owner.doubt(0.0)
     driven.owner.logged(driven.log.answered([True])[1], 0.0)
     assert driven.queued() == []
     driven.write()
     assert driven.queued() == [0, 1, 2]
+
+
+def test_after_a_suspicion_jobs_wait_for_the_log_until_ownership_is_confirmed_again() -> None:
+    driven = DrivenDag(dag("a b"))
+    driven.begin()
+    driven.owner.doubt(0.0)
+    driven.write()
+    assert driven.queued() == [0, 1]
+    assert driven.job(0, now=5.0) is None
+    assert [each.message.jobs[0].name for each in driven.write(5.0).released] == ["a"]
+
+    driven.owner.wake(10.0)
+    assert driven.queued() == []
+    driven.write(10.0)
+    assert driven.queued() == [1]
+    assert driven.job(1, now=10.0).name == "b"
 
 
 def test_only_tasks_without_parents_get_the_data_that_the_run_was_given() -> None:

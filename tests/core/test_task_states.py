@@ -26,7 +26,7 @@ def test_a_task_passes_one_hold_after_the_other():
     limit = Limit(1, 0, 0.0, "both").text
     driven = DrivenDag(dag("a b c", "a>c", task("a", limit=limit), task("b", limit=limit)), epoch=2)
     driven.owner.pause(True)
-    driven.owner.doubt()
+    driven.owner.doubt(0.0)
     driven.owner.begin([ME, ANN, BOB], True, 0.0)
     assert states(driven) == "UNLOGGED UNLOGGED UPSTREAM"
     driven.write()

@@ -52,6 +52,11 @@ def test_chosen_sequences(seed):
     play(Scenario(seed, trouble=SEQUENCE, callers=0))
 
 
+@pytest.mark.parametrize("seed", [146, 194])
+def test_a_mute_owner_starts_no_task_after_the_takeover(seed):
+    play(Scenario(seed, trouble=SEQUENCE))
+
+
 def test_a_node_that_was_just_cut_off_does_not_take_a_run_that_was_just_claimed():
     play(Scenario(10, nodes=5, trouble=SEQUENCE, callers=0))
 

@@ -12,6 +12,7 @@ call_handler.py     tasks that call tasks
 dag_writer.py       when the log is written
 """
 
+import math
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
@@ -45,6 +46,9 @@ from meshflow.protocol.outcome_adapter import note_entry
 from meshflow.protocol.outcomes import Note, Topic
 from meshflow.protocol.records import RunRecord, State, Stop, StopAsked
 
+_DOUBT_S = 10.0
+"""A takeover may follow this long after a suspicion, if the others do not hear the refutation."""
+
 
 class DagOwner:
     """One dag run that this node manages. `earlier` has the durations of the last run of its dag."""
@@ -67,6 +71,7 @@ class DagOwner:
         self._record, self._dispatcher, self._settings = record, dispatcher, settings
         self._has_needs = definition.spec.has_needs
         self._placement_revision = 0
+        self._doubt_until = math.inf
 
         self.active = ActiveAttempts(settings.lost_s)
         self.blobs = blobs = BlobTracker(record.run, fold, settings.keep_s)
@@ -129,8 +134,15 @@ class DagOwner:
         else:
             self.scheduler.resume(PAUSED)
 
-    def doubt(self) -> None:
-        """Others have taken this node for dead. Send no job until an append shows that it is still the owner."""
+    def doubt(self, now: float) -> None:
+        """Others have taken this node for dead, and may take the run now or soon. Until that time has passed, each job
+        waits for the append of its start, which only the owner can make."""
+        self._doubt_until = now + _DOUBT_S
+        self._jobs.waits_for_log = True
+        self._confirm_ownership()
+
+    def _confirm_ownership(self) -> None:
+        """Send no job until an append shows that this node is still the owner."""
         if not self.fold.is_done:
             self.scheduler.hold_until_logged(range(self.fold.total_count))
             self.scheduler.requeue_all()
@@ -201,6 +213,10 @@ class DagOwner:
         """Do what is due before jobs are sent."""
         fits, faults = self.placement.fits, self.placement.faults
         effects = fits.flush(now) if fits.revision else []
+        if now >= self._doubt_until:
+            self._doubt_until = math.inf
+            self._jobs.waits_for_log = False
+            self._confirm_ownership()
         if faults.excluded:
             faults.readmit(now)
         if TAKEOVER in self.scheduler.suspensions:
@@ -227,7 +243,7 @@ class DagOwner:
     def deadline(self) -> float:
         """When `wake` and `flush` are next due without any input."""
         fits, faults = self.placement.fits, self.placement.faults
-        due = min(self.scheduler.deadline(), self.liveness.deadline(), self.writer.deadline())
+        due = min(self.scheduler.deadline(), self.liveness.deadline(), self.writer.deadline(), self._doubt_until)
         if TAKEOVER in self.scheduler.suspensions:
             due = min(due, self._takeover.deadline())
         return min(due, fits.deadline(), faults.deadline()) if fits.revision or faults.excluded else due

@@ -63,6 +63,8 @@ class JobFactory:
         self._large = LargeInputs(self._log, max_inputs_bytes)
         self._to = NO_NODE
         self.chain_length = ChainLength()
+        self.waits_for_log = False
+        """Whether every job waits until the log contains its start."""
 
     def make(
         self, tasks: Sequence[int], pack_size: int, members: Mapping[NodeId, Member], to: NodeId
@@ -77,7 +79,7 @@ class JobFactory:
             parent_inputs = self._blobs.inputs(pack[0], members)
             inputs = self._large.fit(parent_inputs)
             initial = None if self._run.has_parents(pack[0]) else self._initial
-            waits = self._run.tasks.shapes[pack[0]].at_most_once or inputs != parent_inputs
+            waits = self.waits_for_log or self._run.tasks.shapes[pack[0]].at_most_once or inputs != parent_inputs
             has_blobs = any(item.value.blob for item in inputs) or (initial is not None and bool(initial.blob))
             is_caller = pack[0] in self._run.calls.callers
             if len(pack) > 1 and not has_blobs and not is_caller:

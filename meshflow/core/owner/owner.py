@@ -205,11 +205,11 @@ class Owner:
             self.rescan(now)
         return is_over
 
-    def doubt(self) -> None:
+    def doubt(self, now: float) -> None:
         """Others have suspected that this node is dead, so they may have taken its runs."""
         for run, dag in self._dags.items():
             self._agenda.touch(run)
-            dag.doubt()
+            dag.doubt(now)
 
     def node_joined(self, node: NodeId, now: float) -> None:
         """A node is a member. It may be one that was declared dead."""
