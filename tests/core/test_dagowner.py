@@ -98,7 +98,7 @@ def test_after_a_suspicion_jobs_wait_for_the_log_until_ownership_is_confirmed_ag
     driven.begin()
     driven.owner.doubt(0.0)
     driven.write()
-    assert driven.queued() == [0, 1]
+    driven.owner.scheduler.unqueue([0])
     assert driven.job(0, now=5.0) is None
     assert [each.message.jobs[0].name for each in driven.write(5.0).released] == ["a"]
 

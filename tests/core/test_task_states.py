@@ -8,7 +8,7 @@ from meshflow.protocol.limits import Limit
 from meshflow.protocol.records import State, Stop
 from meshflow.protocol.waits import TaskState
 from tests import state_diagram
-from tests.core.builders import ANN, BOB, ME, dag, finished, task
+from tests.core.builders import ANN, BOB, ME, attempt, dag, finished, task
 from tests.core.driven import DrivenDag
 
 
@@ -36,7 +36,8 @@ def test_a_task_passes_one_hold_after_the_other():
     driven.owner.pause(False)
     driven.owner.wake(1.0)
     assert states(driven) == "QUEUED LIMITED UPSTREAM"
-    driven.report(finished(*driven.hand_out(0)))
+    driven.hand_out(0)
+    driven.report(finished(attempt(0, epoch=2)))
     driven.owner.wake(1.0)
     assert states(driven) == "ENDED QUEUED QUEUED"
 
