@@ -16,6 +16,7 @@ from typing import Any
 from meshflow.client.planned_remakes import makers_to_run, tasks_in_doubt
 from meshflow.client.step_judge import RUN, Finding, Mode, StepJudge
 from meshflow.core.run.dagrun import DagRun
+from meshflow.core.run.job_builder import JobBuilder
 from meshflow.core.run.retries import finished_entry
 from meshflow.errors import MeshflowError, RequestFailed
 from meshflow.models.signal import Request, Response, TaskSignal
@@ -65,6 +66,7 @@ class DagPlanner:
         self._fold = DagRun(definition.spec)
         self.judge = StepJudge(submission, self._fold, store, mode)
         self._dag = definition.spec.name
+        self._builder = JobBuilder(self._fold, submission.spec.name)
         self._bundles: dict[str, Bundle] = {}
         self._findings: dict[int, Finding] = {}
         self._labels: dict[int, list[str]] = {}
@@ -74,7 +76,7 @@ class DagPlanner:
         self._visited: set[int] = set()
         self._lacks: dict[int, Callable[[], Temporary]] = {}
         """What probes of the steps would answer."""
-        self._wanted = wanted_values(definition.spec.forced)
+        self._wanted = wanted_values(definition.spec.directives.only)
         self._unasked_rows: dict[int, list[int]] = {}
         self._unasked: list[int] = []
         """The instances whose foreseen rows `only` does not ask for."""
@@ -232,7 +234,7 @@ class DagPlanner:
             return None
         data = input_of(job, job.name, {})
         data = task.bind_inputs(data) if isinstance(task, CallableStep) else data
-        is_wanted = is_asked(task, self._definition.spec.forced)
+        is_wanted = is_asked(task, self._definition.spec.directives.only)
         if isinstance(task, Step) and task.has_files and self._fold.temporaries.absent:
             self._lacks[number] = partial(lacking, task, data, self.judge.document)
         if isinstance(task, Step) and task.has_files and not is_builtin:
@@ -310,11 +312,5 @@ class DagPlanner:
         return self._bundles[digest]
 
     def _job(self, task: int) -> SingleJob:
-        fold, shape = self._fold, self._fold.tasks.shapes[task]
-        fields: dict[str, Any] = {
-            **{"attempt": Attempt(RUN, task, 1, 1), "name": fold.tasks.names[task], "queue": shape.queue},
-            **{"workflow": self._submission.spec.name, "payload": shape.payload},
-            "inputs": fold.inputs(task, shape.splits, so_far=task == self._early_search),
-        }
-        mapped = fold.mapped_name(task)
-        return InstanceJob(**fields, mapped=mapped) if mapped else TaskJob(**fields, persist=True)
+        inputs = self._fold.inputs(task, self._fold.tasks.shapes[task].splits, so_far=task == self._early_search)
+        return replace(self._builder.job(Attempt(RUN, task, 1, 1), inputs), persist=True)

@@ -15,7 +15,6 @@ from meshflow.core.run.notes import WORDINGS
 from meshflow.errors import UsageError
 from meshflow.packing.submission import Submission
 from meshflow.pickling.run_data import fetched_by
-from meshflow.protocol.graph import ONLY
 from meshflow.protocol.outcomes import Topic
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import CreateRun
@@ -118,7 +117,7 @@ def completed_part(submission: Submission, part: Part, warn: Callable[..., None]
         if all(is_whole for _, is_whole in found):
             raise UsageError(f"--only: {problem}")
         warn("--only: %s; this is right only if a task makes such a row", problem)
-    wanted = wanted_values(ONLY + each for each in part.only)
+    wanted = wanted_values(part.only)
     more = [f"{name}={each}" for name, texts in wanted.items() for each in sorted(values_of(partners, name) - texts)]
     if more:
         warn("--only also takes %s, with which its rows are joined", format_keys(more))

@@ -51,7 +51,6 @@ from meshflow.packing.submission import Submission, pack
 from meshflow.pickling import pickler
 from meshflow.pickling.run_data import fetched_by
 from meshflow.protocol import wire
-from meshflow.protocol.dependencies import OTHER_VERSIONS
 from meshflow.protocol.graph import DagDefinition, FlowOptions, Submitted, WorkflowSpec
 from meshflow.protocol.messages import RunOpen
 from meshflow.protocol.records import RunRecord, State
@@ -131,17 +130,18 @@ class PlannedRetry:
         self._old_run, self._doubts = old.run, (*reloader.file_notes, *reloader.doubts)
         inspector = None if same_code else _inspector(client, old, self._submission)
         forced = [again] if isinstance(again, str) else list(again)
-        forced += [OTHER_VERSIONS] if remake else []
         self._retry = Retry(
             *(old, self._run, wire.StoredDefinitions(), time.time()),
             rerun_at_most_once=rerun_at_most_once,
             revision=revision,
             inspector=inspector,
             forced=forced,
+            remake=remake,
             part_of=None if _part is None else _part[0],
             user=client._user(),
         )
         self._old, self._forced, self._ignores_changes = old, forced, same_code
+        self._remake = remake
         self._changed_arguments = () if revision is None else tuple(revision.changed)
         try:
             self._plan: Plan = perform_steps(client.mesh, self._retry.plan())
@@ -199,9 +199,7 @@ class PlannedRetry:
         for name, part in RunHandle(self._client, self._old).flows():
             if part.record.state is State.COMPLETED or name in self._forced or name not in now or name not in repeated:
                 continue
-            if OTHER_VERSIONS in self._forced or not now[name].continues(
-                before[name], repeated, self._changed_arguments
-            ):
+            if self._remake or not now[name].continues(before[name], repeated, self._changed_arguments):
                 continue
             with suppress(NotRetryable, WorkflowError, UsageError):  # The task of the flow will report an error.
                 plan = PlannedRetry(

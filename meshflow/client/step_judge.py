@@ -59,6 +59,7 @@ class StepJudge:
         """What the kept results were made with, if other versions would run now."""
         self.adoptions: dict[int, Callable[[], None]] = {}
         """What writes the receipts that depend on stand-ins."""
+        self._directives = fold.spec.directives
         self._versions = Versions()
         self._code = CodeVersion.from_snapshot(submission.snapshot, submission.origin)
         view = own_view(self._code)
@@ -75,7 +76,7 @@ class StepJudge:
     def without_receipt(self, task: int, bundle: Bundle) -> Finding:
         """The finding for a task that has none."""
         name = self._fold.tasks.names[self._fold.mapped_of(task)]
-        if name in self._fold.spec.forced:
+        if name in self._directives.again:
             return Prospect.RUN, _ASKED
         if wait_name := self._fold.tasks.shapes[task].wait_name:
             return Prospect.RUN, f"it waits until a value for {wait_name!r} is sent"
@@ -90,7 +91,8 @@ class StepJudge:
 
         Raises: as `StepReceipt`.
         """
-        spec, mode, name = self._fold.spec, self._mode, self._fold.tasks.names[self._fold.mapped_of(number)]
+        mode = self._mode
+        name = self._fold.tasks.names[self._fold.mapped_of(number)]
         parts = bundle.receipt_parts(name)
         try:
             if step.volume is None or (parts is None and not mode.adopts):
@@ -104,9 +106,11 @@ class StepJudge:
                 raise
             return (Prospect.LEFT_OUT, ""), Verdict()
         stream = stream_named(random_streams.identity())
-        view = self._view._replace(stream=stream, is_traced=step._is_traced(spec.forced))
+        view = self._view._replace(stream=stream, is_traced=step.is_traced(self._directives))
         verdict = Verdict("it does not have cache=True") if parts is None else receipt.check(view)
-        verdict = Verdict(_ASKED) if is_wanted and name in spec.forced else self._with_versions(number, verdict)
+        verdict = (
+            Verdict(_ASKED) if is_wanted and name in self._directives.again else self._with_versions(number, verdict)
+        )
         if verdict.receipt is None and mode.adopts and is_wanted:
             return self._adopt(number, step, data, receipt, verdict.reason, writes=parts is not None)
         if verdict.receipt is None:
@@ -131,7 +135,7 @@ class StepJudge:
         self, number: int, step: Step, data: MultiTaskData, receipt: StepReceipt, reason: str, *, writes: bool
     ) -> tuple[Finding, Verdict]:
         values = adoption.assumed_values(step)
-        if step._is_traced(self._fold.spec.forced):
+        if step.is_traced(self._directives):
             return (Prospect.RUN, "it cannot be adopted, because it must be traced"), Verdict()
         if values is None or not receipt.has_named_outputs:
             why = "its outputs have no names" if values is not None else "its result is more than its files"

@@ -18,6 +18,7 @@ from meshflow.errors import UsageError, WorkflowError
 from meshflow.fingerprints.reach import Reach
 from meshflow.models import job_needs
 from meshflow.models.job_needs import PerElement
+from meshflow.protocol.directives import NO_DIRECTIVES
 from meshflow.protocol.resources import CPUS, MEMORY, amounts_of
 from meshflow.system.bash_syntax import shell_for
 from meshflow.system.process_group import Sink, StopSignal
@@ -107,7 +108,7 @@ class ContainerTask(CommandStep):
         self._runtime = runtime
 
     def _set_limits(self) -> None:
-        if self._is_traced(()):
+        if self.is_traced(NO_DIRECTIVES):
             raise UsageError(f"task {self.name!r} runs in a container, which cannot be traced; give it trace=False")
         cpus = self._given.get("cpus")
         self._memory_bytes = amounts_of(self.job_needs).get(MEMORY)

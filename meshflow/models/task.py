@@ -6,7 +6,7 @@ pickle. The information that the mesh needs (queue, flags, retries) is sent sepa
 
 import os
 import time
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import astuple, replace
 from enum import IntEnum
 from typing import Any, Protocol, Unpack
@@ -22,7 +22,8 @@ from meshflow.models.option_table import For, RetryOn, named_options, read_optio
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import MultiTaskData, TaskData, compose, to_parts
-from meshflow.protocol.dependencies import TRACE
+from meshflow.protocol.directives import Directives
+from meshflow.protocol.inbox import ValueWait
 from meshflow.protocol.limits import Limit, limit_of
 
 
@@ -452,12 +453,16 @@ class BaseTask:
         if trace is not None:
             self._trace = Tracing(trace)
 
-    def _is_traced(self, forced: Collection[str]) -> bool:
-        """Whether its programs run under `strace`, in a dag with this `DagSpec.forced`."""
-        return TRACE in forced if self._trace is None else self._trace.value
+    def is_traced(self, directives: Directives) -> bool:
+        """Whether its programs run under `strace`."""
+        return directives.is_traced if self._trace is None else self._trace.value
 
-    def _receive_wait(self, forced: Sequence[str]) -> None:
-        """For `wait_for`: take the value from `forced` of the job."""
+    def bound_arguments(self) -> list[object]:
+        """The containers in which it holds its arguments."""
+        return [getattr(self, name, None) for name in ("_arguments", "_keywords", "_row")]
+
+    def receive_wait(self, wait: ValueWait) -> None:
+        """For `wait_for`: take the ended wait of the job."""
 
     def _check_for_mistakes(self) -> None:
         """Refuse what cannot work, and log what is probably not meant. It is called when the task is packed."""

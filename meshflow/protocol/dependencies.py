@@ -33,19 +33,6 @@ MEASURED = "measured"
 PROGRAM = "program in "
 """The `detail` of a program is this, and the folders in which it was looked for."""
 
-OTHER_VERSIONS = "/other versions"
-"""Among the names of forced tasks: all tasks whose kept results were made with other versions than would run now."""
-
-TRACE = "/trace"
-"""Among the same: all tasks run their programs under `strace`, unless they say otherwise."""
-
-PROBE, REMAKE = "/probe", "/remake"
-"""Among the same in one job: its task must not run (`core/owner/probes.py`); it must, for its temporary outputs."""
-LAST = "/last"
-"""Also there, with `--only`: nothing follows its task, so a result without its temporary outputs is of no use."""
-UNBUILT = "/unbuilt"
-"""Added by a node for its own task process: the job is tried without its environment (`runner/unbuilt.py`)."""
-
 DIGITS = 24
 
 _PLAIN_BYTES = 1024

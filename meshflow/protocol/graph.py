@@ -15,15 +15,14 @@ from operator import eq, is_not, ne
 from typing import NamedTuple, Self, overload
 
 from meshflow.errors import InvalidGraph
+from meshflow.protocol.directives import Directives
 from meshflow.protocol.folders import BoundFolder
+from meshflow.protocol.job_adapter import read_directives, write_directives
 from meshflow.protocol.older_fields import reads_older_fields
-from meshflow.protocol.structs import Struct, tagged
+from meshflow.protocol.structs import Struct, replace, tagged
 
 OF_LISTS = "/"
 """In the fingerprint of a mapped task, the digest of its lists follows this sign."""
-
-ONLY = "/only "
-"""In `DagSpec.forced`, before `name=value`: tasks whose rows have only other values of this name do not run."""
 
 Ingredients = dict[str, str]
 """Short digests of what a fingerprint is made of, by names for users."""
@@ -260,7 +259,7 @@ class DagSpec(Struct, tag=82):
     reusing: tuple[str, ...] = ()
     """In a retry: the mapped tasks whose instances look for a result of the old run (`core/retry/elements.py`)."""
     forced: tuple[str, ...] = ()
-    """In a retry: the tasks that must run even if the cache has their results."""
+    """The stored form of `directives`."""
     other_profiles: tuple[tuple[bytes, tuple[str, ...]], ...] = ()
     """Those that some tasks have in place of `profile`, each with the digests of their payloads."""
     former_fingerprints: dict[str, str] | None = None
@@ -293,7 +292,16 @@ class DagSpec(Struct, tag=82):
     @property
     def is_partial(self) -> bool:
         """Whether only some rows are asked for."""
-        return any(word.startswith(ONLY) for word in self.forced)
+        return bool(self.directives.only)
+
+    @property
+    def directives(self) -> Directives:
+        """What the user asks of all its tasks."""
+        return read_directives(self.forced)
+
+    def with_directives(self, directives: Directives) -> Self:
+        """The same dag with these `directives`."""
+        return replace(self, forced=write_directives(directives))
 
     @property
     def limits(self) -> list[str]:

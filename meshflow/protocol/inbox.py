@@ -3,9 +3,6 @@
 from meshflow.ids import RunId, dag_run_id, workflow_of
 from meshflow.protocol.structs import Struct
 
-WAIT_WORD = "/wait "
-"""In `forced` of a job, before the ended `ValueWait` of its task as JSON."""
-
 
 class SentValue(Struct, tag=175):
     """A value for the tasks that wait for `name`."""

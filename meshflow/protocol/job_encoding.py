@@ -9,7 +9,9 @@ from operator import attrgetter
 from typing import Any, get_args
 
 from meshflow.protocol.attempts import Attempt
+from meshflow.protocol.directives import NO_DIRECTIVES, Directives
 from meshflow.protocol.folders import BoundFolder
+from meshflow.protocol.job_adapter import read_directives, write_directives
 from meshflow.protocol.jobs import BatchJob, CalledAs, ChainJob, Input, InstanceJob, Job, LeaseJob, PackJob, TaskJob
 from meshflow.protocol.native import refuse
 from meshflow.protocol.records import Value
@@ -53,6 +55,11 @@ class FlatJob(Struct, tag=45):
     recomputable: tuple[int, ...] = ()
     more_number: int = 0
 
+    @property
+    def directives(self) -> Directives:
+        """What `forced` stands for."""
+        return read_directives(self.forced)
+
 
 _EMPTY: dict[str, Any] = {"workflow": "", "payload": "", "inputs": (), "initial": None}
 """The values of the fields without a default, for the kinds that do not have them."""
@@ -69,7 +76,9 @@ def flatten(job: Job) -> FlatJob:
     """
     if type(job) not in _FIELDS:
         refuse("a job", job)
-    return FlatJob(**_EMPTY | _as_dict(job))
+    fields = _EMPTY | _as_dict(job)
+    forced = write_directives(fields.pop("directives", NO_DIRECTIVES))
+    return FlatJob(**fields, forced=forced)
 
 
 def job_row(job: Job) -> tuple[Any, ...]:

@@ -13,6 +13,7 @@ from itertools import takewhile
 from typing import Any, Self
 
 from meshflow.protocol.attempts import Attempt
+from meshflow.protocol.directives import NO_DIRECTIVES, Directives
 from meshflow.protocol.folders import BoundFolder
 from meshflow.protocol.records import Value
 from meshflow.protocol.structs import Struct, replace
@@ -107,8 +108,7 @@ class _DagJob(_Job, kw_only=True):
     again."""
     trace: str = ""
     """The `trace` of its run."""
-    forced: tuple[str, ...] = ()
-    """The tasks of its dag that must not take their results from the cache."""
+    directives: Directives = NO_DIRECTIVES
     folders: tuple[BoundFolder, ...] = ()
     """Those of its dag."""
     called: CalledAs | None = None
@@ -197,18 +197,12 @@ class GroupJob(_DagJob, kw_only=True):
         """A job for only one of its tasks, with the code and the inputs of the first."""
         attempt = self.attempts[place]
         return TaskJob(
+            **shared_fields(self),
             attempt=attempt,
             name=self.more_names[place - 1] if place else self.name,
-            queue=self.queue,
-            profile=self.profile,
-            refused_grade=self.refused_grade,
-            workflow=self.workflow,
             payload=self.payload,
             inputs=self.inputs,
             persist=self.persists(attempt),
-            trace=self.trace,
-            forced=self.forced,
-            folders=self.folders,
             initial=self.initial,
         )
 
@@ -295,18 +289,12 @@ class ChainJob(GroupJob, kw_only=True):
             if self.more_inputs and (given := self.more_inputs[place - 1]):
                 inputs = tuple([replace(item, value=result) if item.task == previous else item for item in given])
         fields: dict[str, Any] = {
+            **shared_fields(self),
             "attempt": attempt,
             "name": name,
-            "queue": self.queue,
-            "profile": self.profile,
-            "refused_grade": self.refused_grade,
-            "workflow": self.workflow,
             "payload": payload,
             "inputs": inputs,
             "persist": self.persists(attempt),
-            "trace": self.trace,
-            "forced": self.forced,
-            "folders": self.folders,
         }
         if self.maps and self.maps[place]:
             return InstanceJob(**fields, mapped=self.maps[place])
@@ -354,6 +342,19 @@ DagJob = SingleJob | PackJob | ChainJob
 """The jobs that the owner of a dag run sends."""
 
 Job = DagJob | BatchJob | LeaseJob
+
+
+def shared_fields(job: _DagJob) -> dict[str, Any]:
+    """The fields that are the same for a pack or chain, and for each of its tasks."""
+    return {
+        "queue": job.queue,
+        "profile": job.profile,
+        "refused_grade": job.refused_grade,
+        "workflow": job.workflow,
+        "trace": job.trace,
+        "directives": job.directives,
+        "folders": job.folders,
+    }
 
 
 @lru_cache(maxsize=8)

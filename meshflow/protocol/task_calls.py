@@ -12,10 +12,6 @@ from meshflow.protocol.structs import Struct
 CALL, AWAIT_CALLS = "call", "await_calls"
 """The actions of the signals. A task that waits for the answer to `AWAIT_CALLS` lends its slot."""
 
-FIRST_ATTEMPT = "/first attempt "
-"""Among the forced words of a job, before a number: the attempt that has made the task's first call. The task draws the
-random numbers of that attempt again, so that it finds its calls."""
-
 FOUND, DROPPED = "found", "dropped"
 """The values of `Noted.call_event`: a later attempt of the caller has made an open call again; the call is cancelled,
 but a later attempt must not get that failure."""
@@ -23,9 +19,6 @@ but a later attempt must not get that failure."""
 CHECKED_KINDS = (Kind.READ, Kind.LINK, Kind.LISTED, Kind.TREE, Kind.INPUT, Kind.INPUTS, Kind.SAVED)
 WRITTEN_KINDS = (Kind.WROTE, Kind.APPENDED)
 """The dependencies in `CallEnd.files`."""
-
-MAY_LEND = "/may lend"
-"""In the `forced` of a job: see `TaskSpec.may_lend`."""
 
 
 class StartCall(Struct, tag=191):

@@ -7,24 +7,23 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any
 
 from meshflow.models.task import BaseTask
-from meshflow.protocol.graph import ONLY
 from meshflow.tasks.signatures import positional_names
 from meshflow.tasks.step import Step
 from meshflow.tasks.wired_task import WiredTask
 
 
-def wanted_values(forced: Iterable[str]) -> dict[str, set[str]]:
+def wanted_values(only: Iterable[str]) -> dict[str, set[str]]:
     """The values that were asked for, by name. A text with commas also stands for its parts."""
     found: dict[str, set[str]] = {}
-    for name, _, text in (word.removeprefix(ONLY).partition("=") for word in forced if word.startswith(ONLY)):
+    for name, _, text in (each.partition("=") for each in only):
         found.setdefault(name, set()).update((text, *map(str.strip, text.split(","))))
     return found
 
 
-def is_asked(task: BaseTask, forced: Collection[str]) -> bool:
+def is_asked(task: BaseTask, only: Collection[str]) -> bool:
     """For a task that has its inputs. One row needs one of the values, as a pair or a group does. A merge of many rows
     is only asked for if all of them are."""
-    wanted = wanted_values(forced)
+    wanted = wanted_values(only)
     if not wanted or task._job_role == "builtin":
         return True
     rows, merged = [*own_rows(task)], []

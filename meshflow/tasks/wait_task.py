@@ -4,7 +4,6 @@ The owner holds the task back until the wait is over (`core/owner/value_waits.py
 to a result, or raises the error of the timeout, because a node does not pickle.
 """
 
-from collections.abc import Sequence
 from typing import Any
 
 from meshflow.config.amounts import read
@@ -19,8 +18,7 @@ from meshflow.models.task import BaseTask
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import MultiTaskData
 from meshflow.models.wiring import Handle, current_wiring
-from meshflow.protocol.inbox import WAIT_WORD, ValueWait
-from meshflow.protocol.structs import msgspec
+from meshflow.protocol.inbox import ValueWait
 
 
 class WaitTask(BaseTask):
@@ -39,10 +37,9 @@ class WaitTask(BaseTask):
         """A value that no task uses is a result of the run."""
         return True
 
-    def _receive_wait(self, forced: Sequence[str]) -> None:
-        for word in forced:
-            if word.startswith(WAIT_WORD):
-                self._ended_wait = msgspec.json.decode(word.removeprefix(WAIT_WORD), type=ValueWait)
+    def receive_wait(self, wait: ValueWait) -> None:
+        """Take the ended wait of the job."""
+        self._ended_wait = wait
 
     def run(
         self, data: MultiTaskData, store: DataStoreDocument, signal: TaskSignal, context: TaskContext, **kwargs: object

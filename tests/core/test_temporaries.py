@@ -8,7 +8,6 @@ import pytest
 
 from meshflow.core.owner.validation import contradictions
 from meshflow.core.run.dagrun import DagRun
-from meshflow.protocol.dependencies import PROBE, REMAKE
 from meshflow.protocol.effects import Send
 from meshflow.protocol.messages import Cancel
 from meshflow.protocol.records import State, Temporary, Value
@@ -76,10 +75,10 @@ class World:
             return self.end(job, known)
         inputs = {key: content for key, content in known.items() if key.partition("[")[0] in READS[name]}
         earlier, content = self.receipts.get(job.name, (None, None))
-        is_kept = earlier == inputs and REMAKE not in job.forced and (job.name in self.files or name in TEMPORARY)
+        is_kept = earlier == inputs and not job.directives.must_run and (job.name in self.files or name in TEMPORARY)
         if not is_kept:
             lacking = tuple(key for key in inputs if key not in self.files)
-            if PROBE in job.forced:
+            if job.directives.is_probe:
                 return finished(job.attempt, State.QUEUED, temporary=Temporary(absent=lacking))
             if job.name in self.broken or any(self.files.get(key) != inputs[key] for key in inputs):
                 return finished(job.attempt, State.FAILED, reason=f"lacks {lacking}")

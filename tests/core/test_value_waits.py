@@ -1,12 +1,10 @@
 """An owner holds the task of a `wait_for` until its value is sent, or its timeout has passed."""
 
-import json
-
 import pytest
 
 from meshflow.core.owner.validation import violations
 from meshflow.ids import NodeId
-from meshflow.protocol.inbox import WAIT_WORD, SentValue, inbox_of
+from meshflow.protocol.inbox import SentValue, inbox_of
 from meshflow.protocol.messages import RunOpen
 from meshflow.protocol.records import Batch, Noted, State, Stop
 from meshflow.protocol.requests import Append, AskStop, LoadRun, ReadLog
@@ -34,8 +32,8 @@ def started(noding: Noding, now: float) -> list[tuple[str, str | None]]:
     for moment in (now, now + 0.1):
         noding.settle(moment)
     assert [*violations(noding.node.owner)] == []
-    values = [(each.job.name, json.loads(each.job.forced[-1].removeprefix(WAIT_WORD))[5]) for each in noding.starts]
-    return [(name, value and value[1]) for name, value in values]
+    values = [(each.job.name, each.job.directives.wait.value) for each in noding.starts]
+    return [(name, value and value.text) for name, value in values]
 
 
 def restarted(old: Noding) -> Noding:

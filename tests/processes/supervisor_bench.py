@@ -18,6 +18,7 @@ from meshflow.packing.datasets import load_data
 from meshflow.processes.supervisor.pool import SupervisorSettings
 from meshflow.processes.supervisor.supervisor import Supervisor
 from meshflow.protocol.attempts import Attempt
+from meshflow.protocol.directives import NO_DIRECTIVES, Directives
 from meshflow.protocol.jobs import ChainJob, Input, PackJob, TaskJob
 from meshflow.protocol.messages import Completed, Finished, Output, Returned
 from meshflow.protocol.profile import Profile
@@ -138,7 +139,7 @@ class SupervisorBench:
         files: Mapping[str, MemoryFile] | None = None,
         run: RunId = RUN,
         profile: Profile | None = None,
-        forced: tuple[str, ...] = (),
+        directives: Directives = NO_DIRECTIVES,
     ) -> Attempt:
         """Start a task, or a function as the callback of one. `files` are what parents of these names hand on."""
         made = task if isinstance(task, BaseTask) else PythonTask("work", task)  # type: ignore[arg-type]
@@ -157,7 +158,7 @@ class SupervisorBench:
             initial=None if initial is None else Value(datasets.dump_inline(initial)),
             timeout_s=timeout_s,
             profile=b"" if profile is None else profile.encoded(),
-            forced=forced,
+            directives=directives,
         )
         self.supervisor.start(job, codes, files or {})
         return attempt

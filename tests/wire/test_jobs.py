@@ -10,6 +10,7 @@ from meshflow.ids import NodeId, RunId
 from meshflow.processes.ipc.frames import RunTask, pack, unpack_job
 from meshflow.protocol import wire
 from meshflow.protocol.attempts import Attempt
+from meshflow.protocol.directives import NO_DIRECTIVES, Directives
 from meshflow.protocol.jobs import BatchJob, ChainJob, Input, InstanceJob, Job, LeaseJob, PackJob, TaskJob
 from meshflow.protocol.messages import Work
 from meshflow.protocol.records import Value
@@ -17,7 +18,8 @@ from meshflow.protocol.structs import replace
 
 INITIAL = Value(b"", "blob", 70000, NodeId("n1"))
 OF_ALL: dict[str, Any] = {"attempt": Attempt(RunId("r/d:1"), 3, 2, 7), "queue": "q", "profile": b"pr"}
-OF_DAG = OF_ALL | {"workflow": "w", "payload": "d1", "persist": True, "trace": "tr", "forced": ("f",)}
+OF_DAG = OF_ALL | {"workflow": "w", "payload": "d1", "persist": True, "trace": "tr"}
+OF_DAG |= {"directives": Directives(again=("f",))}
 OF_DAG |= {"inputs": (Input("up", "slot", Value(b"v", "", 1)),)}
 OF_GROUP = OF_DAG | {"name": "fit", "initial": INITIAL, "more": (4, 5), "more_names": ("b", "c")}
 
@@ -68,7 +70,7 @@ def test_a_job_is_sent_and_read_as_its_fixed_bytes(job: Job) -> None:
 def test_a_job_of_version_0_1_0_is_read_as_its_kind(job: Job) -> None:
     tag, ((row,), *rest) = msgpack.unpackb(bytes.fromhex(SENT[job])[1:])
     (found,) = wire.decode(Work, msgpack.packb([tag, [[row[:FIELDS_OF_0_1_0]], *rest]])).jobs
-    later = {"profile": b"", "is_fetched": False, "transient": (), "is_reusing": False, "forced": ()}
+    later = {"profile": b"", "is_fetched": False, "transient": (), "is_reusing": False, "directives": NO_DIRECTIVES}
     assert found == replace(job, **{name: value for name, value in later.items() if hasattr(job, name)})
 
 

@@ -43,7 +43,8 @@ def with_inputs(dag: RecordedDag, task: RecordedTask, consent: Consent) -> Recor
     for name in names:
         if tasks[name].is_at_most_once:
             consent(name)
-        missing[name] = {each.task for each in tasks[name].job.inputs if store.lacks(each)}
+        inputs = zip(tasks[name].producers, tasks[name].job.inputs, strict=True)
+        missing[name] = {producer for producer, given in inputs if store.lacks(given)}
         for producer in sorted(missing[name] - tasks.keys()):
             tasks[producer] = dag.producer(producer)
             names.append(producer)
@@ -94,7 +95,8 @@ class _StoredValues:
         for place, given in enumerate(inputs):
             if self.lacks(given):
                 is_row = place == 0 and isinstance(task.job, InstanceJob)
-                content = _row(task, results[given.task]) if is_row else results[given.task].value
+                result = results[task.producers[place]]
+                content = _row(task, result) if is_row else result.value
                 inputs[place] = replace(given, value=Value(content, size_bytes=len(content)))
         job = replace(task.job, inputs=tuple(inputs))
         if isinstance(job, TaskJob) and job.initial is not None and self.lacks(Input("", None, job.initial)):

@@ -17,6 +17,7 @@ from meshflow.core.reasons import failed_tasks, failures
 from meshflow.core.retry.changes import ARGUMENT, CodeChange, align_fingerprints, code_changes
 from meshflow.core.run.call_results import describe_end
 from meshflow.core.run.dagrun import DagRun, Step
+from meshflow.core.run.job_builder import JobBuilder
 from meshflow.core.run.task_calls import translate
 from meshflow.core.run.task_table import attempt_rows
 from meshflow.core.upkeep.code import FILES
@@ -33,7 +34,7 @@ from meshflow.protocol.dependencies import Dependency, Kind, decode, may_have
 from meshflow.protocol.earlier_calls import EarlierCalls, order_key
 from meshflow.protocol.folders import BoundFolder, Ticket
 from meshflow.protocol.graph import OF_LISTS, DagDefinition, DagSpec, TaskSpec, WorkflowSpec
-from meshflow.protocol.jobs import CalledAs, Input, InstanceJob, SingleJob, TaskJob
+from meshflow.protocol.jobs import Input, InstanceJob, SingleJob
 from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import RunRecord, State, TaskCalled, TaskEnded
 from meshflow.protocol.requests import Answer, GetBlob, LoadRun, ReadLog, Request
@@ -166,6 +167,8 @@ class RecordedTask:
     dag: str
     defined_as: str
     job: SingleJob
+    producers: tuple[str, ...]
+    """For each input of its job, the name of the task in the run. The job of a called task has local names."""
     payload: bytes
     code: bytes | None
     """The packed files from which it imports; None: it has none, or they are gone."""
@@ -195,8 +198,6 @@ class RecordedTask:
     """The calls that it has made, for `RecordedOwner`."""
     is_kept: bool = False
     """Whether a retry has kept its result, so that an earlier run has its calls."""
-    local_names: Mapping[str, str] = field(default_factory=dict)
-    """For a called task: those of its call. Its job has the names of the run."""
     edited_root: tuple[str, bytes] | None = None
     """For a called task with edited code: the name and the payload of the task of the dag above it."""
 
@@ -267,15 +268,16 @@ class RecordedDag:
     def _task(self, fold: _Fold, place: int) -> RecordedTask:
         shape, call = fold.tasks.shapes[place], fold.calls.of_task.get(place)
         local_names = call.local_names if call else {}
+        inputs = self._inputs(fold, place)
         return RecordedTask(
             run=self.run.id,
             run_arguments=self.run.record.arguments,
             dag=self.view.name,
             defined_as=translate(fold.mapped_name(place) or self.view.tasks[place].name, local_names),
             calls=self._calls(fold, place),
-            local_names=local_names,
             is_kept=self.view.tasks[place].is_reused or self.view.tasks[place].outcome.cause is Cause.REUSED,
-            job=self._job(fold, place),
+            job=self._job(fold, place, inputs),
+            producers=tuple(each.task for each in inputs),
             payload=(fold.called_payloads if call else self._definition.payloads)[shape.payload],
             code=self._code,
             is_edited=False,
@@ -297,25 +299,17 @@ class RecordedDag:
         sites = [each.site for each in earlier if each.site in calls and each.keeps_place(calls[each.site].end.key)]
         return {site: calls[site] for site in (*sites, *calls)}
 
-    def _job(self, fold: _Fold, place: int) -> SingleJob:
-        name, shape = self.view.tasks[place].name, fold.tasks.shapes[place]
+    def _inputs(self, fold: _Fold, place: int) -> tuple[Input, ...]:
         try:
-            inputs = fold.given[place] if place in fold.given else fold.inputs(place)
+            return fold.given[place] if place in fold.given else fold.inputs(place)
         except KeyError:
+            name = self.view.tasks[place].name
             raise NotFound(f"the inputs of task {name!r} were lost with a node; retry the run first") from None
-        fields: dict[str, Any] = {"name": name, "queue": shape.queue, "payload": shape.payload, "inputs": inputs}
-        fields |= {"attempt": Attempt(self.view.run, place, 1, 1), "workflow": self.run.record.workflow}
-        fields |= {
-            "profile": fold.profile_of(shape),
-            "needs": fold.needs.of(place, shape),
-            "folders": fold.spec.folders,
-        }
-        if call := fold.calls.of_task.get(place):
-            fields["called"] = CalledAs(translate(name, call.local_names), fold.path_of(place), "")
-        if mapped := fold.mapped_name(place):
-            return InstanceJob(**fields, mapped=mapped)
+
+    def _job(self, fold: _Fold, place: int, inputs: tuple[Input, ...]) -> SingleJob:
         record = None if fold.has_parents(place) else self._client.ask(LoadRun(self.view.run))
-        return TaskJob(**fields, initial=record.data if isinstance(record, RunRecord) else None)
+        builder = JobBuilder(fold, self.run.record.workflow, record.data if isinstance(record, RunRecord) else None)
+        return builder.job(Attempt(self.view.run, place, 1, 1), inputs)
 
     def _attempt_name(self, fold: _Fold, place: int) -> str:
         """A task that a retry has kept has run in an earlier run."""

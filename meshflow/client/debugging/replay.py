@@ -26,7 +26,6 @@ from meshflow.client.debugging.edited_function import edited_function
 from meshflow.client.debugging.recorded_calls import RecordedOwner
 from meshflow.client.debugging.recorded_task import Caller, RecordedTask, Tell, listed
 from meshflow.client.debugging.stand_ins import LocalDocument, LocalSignals, LocalStaging
-from meshflow.core.run.called_jobs import localized
 from meshflow.dependencies.check import differences, own_view
 from meshflow.dependencies.environment import variable_state
 from meshflow.dependencies.paths import CodeVersion
@@ -83,7 +82,7 @@ class Replay:
         self._job, self._call, run = recorded.job, recorded.call, recorded.run
         self._tell = caller.tell
         if called := self._job.called:
-            self._job = replace(localized(self._job, recorded.local_names, called), name=called.name)
+            self._job = replace(self._job, name=called.name)
         self._files = {
             key: write_memory_file([each]) if isinstance(each, bytes) else each
             for key, each in recorded.large_inputs.items()

@@ -43,9 +43,9 @@ from meshflow.core.run.task_table import attempt_rows
 from meshflow.errors import NotRetryable, PeerError
 from meshflow.ids import NO_NODE, RunId, dag_run_id, dag_run_name, workflow_of
 from meshflow.protocol import dependencies, wire
-from meshflow.protocol.dependencies import OTHER_VERSIONS, TRACE, Dependency, Kind, Record
+from meshflow.protocol.dependencies import Dependency, Kind, Record
 from meshflow.protocol.earlier_calls import CALLS, EarlierCalls, archive_key
-from meshflow.protocol.graph import ONLY, DagDefinition, DagSpec, WorkflowSpec
+from meshflow.protocol.graph import DagDefinition, DagSpec, WorkflowSpec
 from meshflow.protocol.inbox import inbox_of
 from meshflow.protocol.keys import is_persistent, reuse_key, run_of, task_of
 from meshflow.protocol.outcome_adapter import C, read_outcome, with_outcome
@@ -190,14 +190,18 @@ class Retry:
         revision: Revision | None = None,
         inspector: Inspector | None = None,
         forced: Collection[str] = (),
+        remake: bool = False,
         part_of: RunId | None = None,
         user: str = "",
     ) -> None:
         """`revision` is the current version of the workflow; None: the run continues with the submitted version.
         Without an `inspector`, changes of files are ignored. The tasks and instances in `forced` run again in any
-        case. `part_of` is the run of flows to which the new run belongs, and `user` is who retries."""
+        case, and with `remake` those whose results are of other versions. `part_of` is the run of flows to which the
+        new run belongs, and `user` is who retries."""
         self._part_of, self._user = part_of, user
         self._inspector, self._forced = inspector, forced
+        self._remake = remake
+        self._is_forcing = bool(forced) or remake
         self._ledger = Ledger()
         self._is_observed = True
         """Whether the ledger is complete: no dag is of version 0.1.0."""
@@ -248,7 +252,7 @@ class Retry:
                 ]
                 differences = {} if self._inspector is None else self._inspector.differences(results)
             made_with = self._selection.made_with(others)
-            if made_with and OTHER_VERSIONS in self._forced:
+            if made_with and self._remake:
                 for dag, task, text in made_with:
                     self._selection.mark_rerun(dag, task, f"made with {text}")
                 others = {}
@@ -281,7 +285,7 @@ class Retry:
         return replace(plan, offered_count=sum(offers.count for _, offers in self._call_offers()))
 
     def _compare(self) -> None:
-        forced = [each for each in self._forced if each != OTHER_VERSIONS]
+        forced = self._forced
         called = [
             (name, dag_run, root) for dag_run, offers in self._call_offers() for name, root in offers.force(forced)
         ]
@@ -357,7 +361,7 @@ class Retry:
         while batches := (yield from self._read_log(inbox_of(self._old.run), len(inbox))):
             inbox += batches
         unused, dropped = unused_values(inbox, self._dags.values())
-        self._inbox = unused if self._forced else [*repeated_values(inbox, self._dags.values()), *unused]
+        self._inbox = unused if self._is_forcing else [*repeated_values(inbox, self._dags.values()), *unused]
         return dropped
 
     def _read_run(self) -> Steps[tuple[list[DagStarted], dict[str, DagEnded], dict[RunId, list[int]]]]:
@@ -389,7 +393,7 @@ class Retry:
             )
         self._has_completed = state is State.COMPLETED
         has_failed_calls = any(note.topic is Topic.FAILED_CALLS for note in read_outcome(self._old).notes)
-        if self._has_completed and not (self._revision or self._inspector or self._forced or has_failed_calls):
+        if self._has_completed and not (self._revision or self._inspector or self._is_forcing or has_failed_calls):
             raise self._refusal(
                 f"it has completed, so there is nothing to retry; to run it again, {restart_advice(self._old)}"
             )
@@ -620,12 +624,13 @@ class Retry:
             if dag.started.name in self._offers:
                 names[CALLS] = None
         for name, names in reusing.items():
-            if names or self._forced:
+            if names or self._is_forcing:
                 (data,) = yield from self._ask(GetBlob(self._new, f"dag/{name}"))
                 assert isinstance(data, bytes), data
                 definition = self._definitions.dag(data)
-                lasting = [each for each in definition.spec.forced if each == TRACE or each.startswith(ONLY)]
-                spec = replace(definition.spec, reusing=tuple(names), forced=(*self._forced, *lasting))
+                earlier = definition.spec.directives
+                directives = replace(earlier, again=tuple(self._forced), needs_same_versions=self._remake)
+                spec = replace(definition.spec.with_directives(directives), reusing=tuple(names))
                 yield from self._ask(PutBlob(self._new, f"dag/{name}", wire.encode(replace(definition, spec=spec))))
 
     def _copy(self, values: Sequence[Value], to: RunId | None = None) -> Steps[list[bool]]:

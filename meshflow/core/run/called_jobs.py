@@ -1,12 +1,10 @@
 """Translates between the names of a dag run and the local names of a call, in jobs and in their reports."""
 
-from collections.abc import Mapping
-
 from meshflow.core.run.task_calls import TaskCalls, translate
 from meshflow.core.run.task_graph import TaskGraph
 from meshflow.ids import dag_run_name
 from meshflow.protocol.earlier_calls import CALLS, offer_key
-from meshflow.protocol.graph import OF_LISTS, ONLY
+from meshflow.protocol.graph import OF_LISTS
 from meshflow.protocol.jobs import CalledAs, InstanceJob, SingleJob
 from meshflow.protocol.messages import Finished
 from meshflow.protocol.outcome_adapter import read_outcome, with_outcome
@@ -16,25 +14,20 @@ from meshflow.protocol.structs import replace
 
 
 def called_job(job: SingleJob, graph: TaskGraph) -> SingleJob:
-    """The job for a called task."""
+    """The job for a called task, with local names. `--only` does not apply: the caller needs all that it calls."""
     task = job.attempt.task
     local_names, path = graph.calls.of_task[task].local_names, graph.path_of(task)
     code = graph.tasks.shapes[task].fingerprint.partition(OF_LISTS)[0]
     code += graph.calls.of_task[task].lent  # The state of an instrument does not outlast its holder.
     offer = offer_key(dag_run_name(job.attempt.run), path) if CALLS in graph.spec.reusing else ""
-    return localized(job, local_names, CalledAs(translate(job.name, local_names), path, code, offer))
-
-
-def localized(job: SingleJob, local_names: Mapping[str, str], called: CalledAs) -> SingleJob:
-    """The job with local names. `--only` does not apply, because the caller needs all that it calls."""
+    called = CalledAs(translate(job.name, local_names), path, code, offer)
     inputs = [
         replace(each, task=translate(each.task, local_names), slot=each.slot and translate(each.slot, local_names))
         for each in job.inputs
     ]
     if isinstance(job, InstanceJob):
         job = replace(job, mapped=local_names[job.mapped])
-    forced = tuple([word for word in job.forced if not word.startswith(ONLY)])
-    return replace(job, inputs=tuple(inputs), forced=forced, called=called)
+    return replace(job, inputs=tuple(inputs), directives=replace(job.directives, only=()), called=called)
 
 
 def resolve_report(report: Finished, calls: TaskCalls) -> Finished:

@@ -21,7 +21,7 @@ from meshflow.packing.datasets import dump_data, load_data
 from meshflow.pickling import random_streams
 from meshflow.processes.runner.node_link import CACHE, TaskClient
 from meshflow.protocol import dependencies, parts, wire
-from meshflow.protocol.dependencies import OTHER_VERSIONS, UNBUILT, Dependency, Kind
+from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.protocol.jobs import DagJob, InstanceJob
 from meshflow.protocol.keys import reuse_key
 from meshflow.protocol.messages import Finished
@@ -172,18 +172,18 @@ def version_notes(recorded: Iterable[Dependency]) -> list[Note]:
 
 def with_versions(kept: AttemptEnd | None, job: DagJob) -> AttemptEnd | None:
     """A kept result with the notes on its versions; None if it must be made again for them."""
-    if kept is None or UNBUILT in job.forced:  # The versions of the node are not those of the environment.
+    if kept is None or job.directives.is_unbuilt:  # The versions of the node are not those of the environment.
         return kept
     if not (notes := version_notes(dependencies.decode(kept.dependencies).dependencies)):
         return kept
-    return None if OTHER_VERSIONS in job.forced else replace(kept, outcome=kept.outcome.with_notes(notes))
+    return None if job.directives.needs_same_versions else replace(kept, outcome=kept.outcome.with_notes(notes))
 
 
 def view_of(client: TaskClient, job: DagJob, task: BaseTask, read: Callable[[str], Answer] | None = None) -> View:
     """What the running task finds. `read` gives a key of the document; None: the store is asked each time."""
     run = workflow_of(job.attempt.run)
     read = read or (lambda key: client.ask(GetField(run, "data", key)))
-    view = own_view(CodeVersion.active())._replace(is_traced=task._is_traced(job.forced))
+    view = own_view(CodeVersion.active())._replace(is_traced=task.is_traced(job.directives))
     view = run_folders.active.view(view) if run_folders.active else view
     return view._replace(document=lambda each: dependencies.get_dependency(each.name, read(each.name)).state)
 

@@ -20,7 +20,8 @@ from meshflow.processes.runner.cache_client import version_notes, view_of
 from meshflow.processes.runner.inputs import input_of
 from meshflow.processes.runner.node_link import TaskClient
 from meshflow.processes.runner.receipt_entry import cached_end
-from meshflow.protocol.dependencies import TRACE, UNBUILT, get_dependency
+from meshflow.protocol.dependencies import get_dependency
+from meshflow.protocol.directives import NO_DIRECTIVES
 from meshflow.protocol.graph import instance_name
 from meshflow.protocol.jobs import TaskJob
 from meshflow.protocol.outcome_adapter import with_outcome
@@ -46,7 +47,8 @@ def kept_rows(
 ) -> tuple[TaskEnded, ...]:
     """The ends of instances, each with the number of its row as its `task`."""
     parts, shared = bundle.receipt_parts(job.name), _shared_inputs(job, step)
-    is_simple = step.has_declared_inputs_only and not random_streams.code_streams and {*job.forced} <= {TRACE, UNBUILT}
+    is_simple = step.has_declared_inputs_only and not random_streams.code_streams
+    is_simple = is_simple and replace(job.directives, is_traced=False, is_unbuilt=False) == NO_DIRECTIVES
     if parts is None or shared is None or len(rows) < _MIN_ROWS or not is_simple or any(row.blob for row in rows):
         return ()
     finder = _Finder(client, shared, step, bundle)
@@ -110,5 +112,5 @@ class _Finder:
         end = TaskEnded(
             index, 1, *fields, started_at, time.time(), dependencies=kept.dependencies, temporary=kept.temporary
         )
-        notes = () if UNBUILT in self._job.forced else version_notes(verdict.receipt.versions)
+        notes = () if self._job.directives.is_unbuilt else version_notes(verdict.receipt.versions)
         return with_outcome(end, kept.outcome.with_notes(notes))

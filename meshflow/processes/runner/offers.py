@@ -15,7 +15,7 @@ from meshflow.pickling import run_data
 from meshflow.processes.runner.cache_client import AttemptEnd, restore_if_valid, view_of, with_versions
 from meshflow.processes.runner.node_link import TaskClient
 from meshflow.protocol import dependencies, wire
-from meshflow.protocol.dependencies import REMAKE, Dependency, Kind
+from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.protocol.earlier_calls import EarlierTask
 from meshflow.protocol.jobs import CalledAs, SingleJob
 from meshflow.protocol.outcome_adapter import read_outcome
@@ -39,7 +39,7 @@ class Offer:
         self._client, self._job, self._code, self._task = client, job, called.code, task
         self._run = workflow_of(job.attempt.run)
         self._input_digest = self._digest(data) if job.inputs and task._job_role != "builtin" else ""
-        found = client.ask(GetBlob(self._run, called.offer)) if called.offer and REMAKE not in job.forced else None
+        found = client.ask(GetBlob(self._run, called.offer)) if called.offer and not job.directives.must_run else None
         self._earlier = wire.decode(EarlierTask, found) if isinstance(found, bytes) else None
         self.is_forced = self._earlier is not None and self._earlier.is_forced
 

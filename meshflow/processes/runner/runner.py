@@ -43,25 +43,23 @@ from meshflow.models.task_data import MultiTaskData, returned_length
 from meshflow.packing import bundles, datasets
 from meshflow.packing.calls import FORK_S, Terminated, is_retryable
 from meshflow.pickling import buffers, class_states, random_streams
-from meshflow.pickling.buffer_reuse import OriginalBuffers
 from meshflow.pickling.error_copies import pickle_for_caller, pickle_for_log
 from meshflow.pickling.file_pool import reopen
-from meshflow.pickling.pickler import Large
 from meshflow.processes.ipc.fork_requests import ProcessSetup
-from meshflow.processes.ipc.frames import RunTask, TaskEnded, pack, unpack_job
-from meshflow.processes.ipc.pack_results import MAX_VALUE_BYTES
+from meshflow.processes.ipc.frames import RunTask, pack, unpack_job
 from meshflow.processes.runner import cache_client, calls, exit, grant, limited, task_folders, termination
 from meshflow.processes.runner.cache_client import AttemptEnd
 from meshflow.processes.runner.calls import Callees
+from meshflow.processes.runner.chains import Chain
+from meshflow.processes.runner.ends import TimedEnd, end_frame, plain_value
 from meshflow.processes.runner.failures import failure_outcome, format_message
 from meshflow.processes.runner.folder_note import NOTE_S, FolderCheck
 from meshflow.processes.runner.import_log import ImportLog
-from meshflow.processes.runner.inputs import PASSED, Content, bind_row, input_of, split_of
+from meshflow.processes.runner.inputs import bind_row, input_of, split_of
 from meshflow.processes.runner.node_link import NodeLink, TaskClient
 from meshflow.processes.runner.open_files import OpenFiles
 from meshflow.processes.runner.reset import ProcessState
 from meshflow.processes.runner.taint import Taint
-from meshflow.protocol.dependencies import LAST, PROBE, REMAKE, UNBUILT
 from meshflow.protocol.jobs import (
     BatchJob,
     ChainJob,
@@ -75,9 +73,8 @@ from meshflow.protocol.jobs import (
     TaskJob,
 )
 from meshflow.protocol.outcomes import PLAIN, Cause, Outcome
-from meshflow.protocol.records import State, Temporary, Value
+from meshflow.protocol.records import State, Temporary
 from meshflow.protocol.structs import replace
-from meshflow.protocol.task_calls import FIRST_ATTEMPT
 from meshflow.sources import importer
 from meshflow.system import process_group, process_tree
 from meshflow.system.error_analysis import foreign_text
@@ -97,13 +94,6 @@ if TYPE_CHECKING:
     from meshflow.processes.runner.receipt_entry import ReceiptEntry
     from meshflow.processes.runner.task_caller import TaskCaller
 
-_MAX_CHAIN_S = 1.0
-"""No task of a chain starts later than this after the first one. If the process was stopped, its node may count as dead
-(`membership_settings.py`: never earlier than this), so the tasks run elsewhere."""
-
-_SMALL_CHAIN_S = 0.04
-"""The same after a small result in a chain that expects large ones, because another task may be more urgent."""
-
 _FILES_S = 200e-6
 """After a shorter task that has completed, the search for open files would be a notable part of its cost. The next
 longer one finds what it has left."""
@@ -117,9 +107,6 @@ _NO_FOLDER = AttemptEnd(State.QUEUED, Outcome(Cause.FOLDER_UNAVAILABLE), b"", No
 
 _Files = dict[str, MemoryFile]
 """The large values of a job, by the keys of their blobs."""
-
-_End = tuple[AttemptEnd, float, float, bool]
-"""An outcome, its start and its end, and whether the process can take no further job."""
 
 is_task_process = False
 """Whether this process runs tasks. False if it has only imported this module."""
@@ -203,12 +190,7 @@ class TaskRunner:
         """The option of that task."""
         self._is_staged = False
         """Whether the running task works in a folder of its own."""
-        self._followed_chain = 0
-        """The number of the current chain, if its next task waits for the running one; otherwise 0."""
-        self._originals: OriginalBuffers | None = None
-        """The large result for that next task, in place of the value of the running task's end."""
-        self._passed: Content = b""
-        """The large result of the previous task of the chain."""
+        self._chain: Chain | None = None
         if spans.is_on(os.environ) and spans.protocol_of(os.environ) == spans.PROTOCOL:
             self._trace_attempts()
 
@@ -270,7 +252,7 @@ class TaskRunner:
         frame = unpack_job(packet)
         self._accept(frame)
         assert isinstance(frame.job, TaskJob), frame
-        ended, _ = _end_frame(frame.number, *self._run(frame.job, frame.job.name, frame.number, {}))
+        ended, _ = end_frame(frame.number, self._run(frame.job, frame.job.name, frame.number, {}))
         pack(ended)
         self._state.restore()
         self.drop_code()
@@ -290,7 +272,7 @@ class TaskRunner:
             observer.listen()
             observer.enter_run(job.attempt.run)
         match job:
-            case TaskJob() | InstanceJob() if UNBUILT in job.forced:
+            case TaskJob() | InstanceJob() if job.directives.is_unbuilt:
                 end = self._run_unbuilt(job, number, files)
             case TaskJob() | InstanceJob():
                 end = self._run(job, job.called.name if job.called else job.name, number, files)
@@ -308,9 +290,9 @@ class TaskRunner:
                 assert_never(job)
         return self._report(number, end)
 
-    def _report(self, number: int, end: _End) -> bool:
+    def _report(self, number: int, end: TimedEnd) -> bool:
         """Send an end in a frame of its own. Returns whether the process can take no further job."""
-        ended, value = _end_frame(number, *end)
+        ended, value = end_frame(number, end)
         self._link.end(ended, value)
         return ended.is_last
 
@@ -320,64 +302,21 @@ class TaskRunner:
         """Run the tasks of a pack. They differ only in their names, so one job serves for all."""
         job, run, complete = pack.single(0), self._run, self._link.complete
         for number, name in self._each_task(first, pack):
-            ended, started_at, ended_at, is_last = end = run(job, name, number, {})
-            if not is_last and (value := _plain_value(ended)) is not None:
-                complete(value, started_at, ended_at)
+            end = run(job, name, number, {})
+            if not end.is_last and (value := plain_value(end.ended)) is not None:
+                complete(value, end.started_at, end.ended_at)
             elif self._report(number, end):
                 return True
         return False
 
     def _run_chain(self, first: int, chain: ChainJob, files: _Files, room_bytes: int) -> bool:
-        """Run the tasks of a chain. It ends early after a task that has done more than return a value, after a large
-        value that the node cannot keep at once, and after `_MAX_CHAIN_S`."""
-        result = Value()
-        last = first + len(chain.more)
-        is_last = False
-        began_at = wall_clock()  # Unlike other clocks, it also goes on while the host sleeps.
-        for number, name in self._each_task(first, chain):
-            job, self._followed_chain = chain.single(number - first, result), first if number < last else 0
-            ended, started_at, ended_at, is_last = self._run(job, name, number, files)
-            had_large_input, self._passed = result is PASSED, ended.value  # The result may be in the input's memory.
-            size_bytes = len(ended.value) if self._originals is None else self._take_originals(self._originals)
-            if isinstance(self._passed, bytes):
-                result, fits = Value(self._passed, size_bytes=size_bytes), size_bytes <= buffers.LARGE_BYTES
-            else:
-                result, fits = PASSED, size_bytes <= room_bytes and not job.persist
-
-            took_s = ended_at - began_at
-            limit_s = _SMALL_CHAIN_S if chain.expects_large and result is not PASSED else _MAX_CHAIN_S
-            is_in_time = 0.0 <= took_s < limit_s and self._cells[HALT] != first
-            continues = number < last and fits and is_in_time and not (is_last or self._has_signalled)
-            may_wait = continues if number < last else not (is_last or ended.length)  # A map may wait for this list.
-            needs_frame = had_large_input or result is PASSED or (number == first and chain.more_number)
-            if may_wait and not needs_frame and (plain := _plain_value(ended)) is not None:
-                self._link.complete(plain, started_at, ended_at)
-                continue
-
-            continues = continues and _selects_all(ended)
-            if isinstance(self._passed, buffers.OutOfBandPickle):
-                ended = replace(ended, value=_saved(self._passed, is_passed=continues))
-                if not isinstance(ended.value, MemoryFile) or self._cells[HALT] == first:
-                    continues = False
-            room_bytes -= size_bytes
-            if not self._link.end(*_end_frame(number, ended, started_at, ended_at, is_last, continues)):
-                break
-            self._meter = Meter()
-        self._followed_chain, self._passed = 0, b""
+        self._chain = Chain(chain, first, room_bytes, self._link, self._cells)
+        is_last = self._chain.run(self._each_task(first, chain), partial(self._run, files=files), self._restart_meter)
+        self._chain = None
         return is_last
 
-    def _keep_originals(self, task: BaseTask, data: object, parts: list[bytes], large: list[Large]) -> bool:
-        """Keep a large result in its memory for the next task of the chain. Returns whether this is possible."""
-        if self._cells[HALT] != self._followed_chain and sum(map(len, (*parts, *large))) < buffers.HUGE_BYTES:
-            arguments = [getattr(task, name, None) for name in ("_arguments", "_keywords", "_row")]
-            self._originals = OriginalBuffers.find(parts, large, (data, arguments))
-        return self._originals is not None
-
-    def _take_originals(self, originals: OriginalBuffers) -> int:
-        """Make the kept result the next input, now that its task is gone. Returns the size of the result as a file."""
-        large, self._originals = originals.take(), None
-        self._passed = buffers.OutOfBandPickle(originals.pickled, *large)
-        return sum(map(len, buffers.pieces_of([originals.pickled], large)))
+    def _restart_meter(self) -> None:
+        self._meter = Meter()
 
     def _each_task(self, first: int, job: GroupJob) -> Iterator[tuple[int, str]]:
         """The number and the name of each task when it begins, until the node wants no more of them started."""
@@ -396,7 +335,7 @@ class TaskRunner:
 
     # --- calls ---
 
-    def _run_calls(self, body: Callable[[], AttemptEnd]) -> _End:
+    def _run_calls(self, body: Callable[[], AttemptEnd]) -> TimedEnd:
         """Run a batch or a lease. Calls may use the state that other calls of their program have left, as in a pool of
         processes."""
         started_at = wall_clock()
@@ -405,7 +344,7 @@ class TaskRunner:
         except BaseException as exc:
             ended = self._failure(exc)
         ended_at = wall_clock()
-        return ended, started_at, ended_at, self._clean_up(ended_at - started_at)
+        return TimedEnd(ended, started_at, ended_at, self._clean_up(ended_at - started_at))
 
     def _lease(self, job: LeaseJob) -> AttemptEnd:
         calls.serve(job.socket, job.attempt.task, self._callees, self._state.restore)
@@ -413,7 +352,7 @@ class TaskRunner:
 
     # --- tasks ---
 
-    def _run(self, job: SingleJob, name: str, number: int, files: _Files) -> _End:
+    def _run(self, job: SingleJob, name: str, number: int, files: _Files) -> TimedEnd:
         """Run the task `name` of a job."""
         started_at, self._running, self._is_staged = wall_clock(), None, False
         error_text = ""
@@ -422,7 +361,7 @@ class TaskRunner:
             ended = self._attempt(self._load(job, name, files), job, name, number, files)
         except BaseException as exc:
             ended = self._failure(exc, is_called=job.called is not None)
-            if PROBE in job.forced:
+            if job.directives.is_probe:
                 ended = _MUST_RUN  # The real attempt will tell.
             elif not self._is_staged:  # Otherwise the paths in the error refer to the task's own folder.
                 error_text = foreign_text(exc)
@@ -451,16 +390,14 @@ class TaskRunner:
             is_last = not self._open_files.release() or is_last
         if spare.folder is not None:
             spare.settle(keep=not is_last and self._link.has_task())
-        return ended, started_at, ended_at, is_last
+        return TimedEnd(ended, started_at, ended_at, is_last, self._has_signalled)
 
-    def _run_unbuilt(self, job: SingleJob, number: int, files: _Files) -> _End:
+    def _run_unbuilt(self, job: SingleJob, number: int, files: _Files) -> TimedEnd:
         from meshflow.processes.runner import unbuilt  # Few tasks need it.
 
         unbuilt.unpickled_packages()
-        ended, started_at, ended_at, is_last = self._run(
-            job, job.called.name if job.called else job.name, number, files
-        )
-        return unbuilt.checked(ended, job), started_at, ended_at, is_last
+        end = self._run(job, job.called.name if job.called else job.name, number, files)
+        return replace(end, ended=unbuilt.checked(end.ended, job))
 
     def _failure(self, exc: BaseException, *, is_called: bool = False) -> AttemptEnd:
         """The outcome after any exception, also SystemExit and KeyboardInterrupt: a task must not end its process."""
@@ -506,7 +443,10 @@ class TaskRunner:
             return _NO_FOLDER
         if isinstance(task, Mappable) and task.splits is not None and isinstance(job, TaskJob):
             return self._split(task, replace(job, name=name), number, files)
-        client, data = TaskClient(self._link, number), input_of(job, name, files, self._passed)
+        client, data = (
+            TaskClient(self._link, number),
+            input_of(job, name, files, self._chain.passed if self._chain else b""),
+        )
         offer = None
         if job.called and not task._is_wait:  # The owner has chosen the value of a wait.
             from meshflow.processes.runner.offers import Offer  # Most runs have no called tasks.
@@ -515,7 +455,7 @@ class TaskRunner:
             if (kept := offer.answer()) is not None:
                 observer.end()
                 return kept
-            job = replace(job, forced=(*job.forced, name)) if offer.is_forced else job
+            job = replace(job, directives=replace(job.directives, again=(name,))) if offer.is_forced else job
         if isinstance(task, CallableStep):
             data = task.bind_inputs(data)
         if isinstance(task, Step) and task.is_reusable:
@@ -526,7 +466,7 @@ class TaskRunner:
             return offer.with_digest(answer) if offer else answer
         has_input = job.inputs or (isinstance(job, TaskJob) and job.initial is not None)
         observer.record_values(task.reachable_values(data if has_input else ()), is_staged=task.has_files)
-        trace = observer.trace() if task._is_traced(job.forced) else None
+        trace = observer.trace() if task.is_traced(job.directives) else None
         process_group.awaits_checkpoints = job.is_resumable
         workflow_id, dag_name, self._running = self._workflow_id, self._dag_name, task.job_options
         self._is_staged, self._retry_on = task.has_files, task._retry_on
@@ -556,8 +496,8 @@ class TaskRunner:
         # The slices create plain strings, because a name may be of a class that extends str, such as an enumeration.
         limit = None if action.limit is None else tuple([name[:] for name in action.limit_names or ()])
         length = 0 if type(job) is InstanceJob else returned_length(action.data)
-        may_keep = self._followed_chain and entry is None and not job.persist and self._caller is None
-        keep = partial(self._keep_originals, task, action.data) if may_keep else None
+        may_keep = self._chain and self._chain.has_next and entry is None and not job.persist and self._caller is None
+        keep = partial(self._chain.keep, task, action.data) if self._chain and may_keep else None
         value = datasets.dump_data(action.data, move_to=partial(self._link.result_file, job), keep=keep)
         if isinstance(value, buffers.MovingFile):
             del action, raised, keep
@@ -577,7 +517,7 @@ class TaskRunner:
         return self._caller
 
     def _split(self, task: Mappable, job: TaskJob, number: int, files: _Files) -> AttemptEnd:
-        if UNBUILT in job.forced and task.job_need_functions:
+        if job.directives.is_unbuilt and task.job_need_functions:
             observer.end()
             return _MUST_RUN
         ended, bundle = split_of(task, job, files)[0], self._bundles[job.payload]
@@ -595,19 +535,16 @@ class TaskRunner:
             bundle = self._bundles[digest] = bundles.Bundle(self._codes[digest])
             del self._codes[digest]
         identity = job.called.path if job.called else name
-        seeded_as = job.attempt.attempt
-        for word in job.forced:
-            if word.startswith(FIRST_ATTEMPT):
-                seeded_as = int(word.removeprefix(FIRST_ATTEMPT))
+        seeded_as = job.directives.first_attempt or job.attempt.attempt
         attempt = random_streams.attempt_name(job.attempt.run, identity, seeded_as)
         random_streams.begin(f"{self._dag_name}/{identity}", (), attempt)
         task: BaseTask = bundle.task(job.mapped, True) if type(job) is InstanceJob else bundle.task(name)
         observer.record_code(digest, bundle.pop_code())
         self._state.save_path()
         if type(job) is InstanceJob and isinstance(task, Mappable):
-            bind_row(task, job, files, self._passed)
-        if task._is_wait:
-            task._receive_wait(job.forced)
+            bind_row(task, job, files, self._chain.passed if self._chain else b"")
+        if job.directives.wait is not None:
+            task.receive_wait(job.directives.wait)
         if bundle.may_draw:
             random_streams.seed_from_attempt()
         return task
@@ -617,23 +554,23 @@ def _answer_for(
     client: TaskClient, job: SingleJob, task: BaseTask, bundle: bundles.Bundle, name: str, data: MultiTaskData
 ) -> "tuple[AttemptEnd | None, cache_client.CacheEntry | ReceiptEntry | None]":
     """The outcome of a task that does not run now, and the place for its result."""
-    defined_as, forced = job.mapped if type(job) is InstanceJob else name, job.forced
-    is_wanted = not forced or REMAKE in forced or is_asked(task, forced)
+    defined_as, forced = job.mapped if type(job) is InstanceJob else name, job.directives.again
+    is_wanted = not job.directives.only or job.directives.must_run or is_asked(task, job.directives.only)
     entry = kept = None
-    if type(job) is InstanceJob and job.is_reusing and isinstance(task, Mappable) and REMAKE not in forced:
+    if type(job) is InstanceJob and job.is_reusing and isinstance(task, Mappable) and not job.directives.must_run:
         kept = cache_client.with_versions(cache_client.find_reused(client, job, task, data), job)
     if kept is None and task.job_options.cache:
         entry = _entry_for(client, job, task, bundle, defined_as, data)
-        if not is_wanted or not (name in forced or defined_as in forced or REMAKE in forced):
+        if not is_wanted or not (name in forced or defined_as in forced or job.directives.must_run):
             kept = cache_client.with_versions(entry.find(data), job)
-    is_useless = not is_wanted and LAST in forced and kept and kept.temporary and kept.temporary.absent
+    is_useless = not is_wanted and job.directives.is_last and kept and kept.temporary and kept.temporary.absent
     if kept is not None and not is_useless:
         return _with_temporary(kept, task, job), entry
     if not is_wanted:
         return AttemptEnd(State.SKIPPED, Outcome(Cause.LEFT_OUT), b"", None), entry
-    if UNBUILT in forced and (task._job_role != "builtin" or task._starts_run):
+    if job.directives.is_unbuilt and (task._job_role != "builtin" or task._starts_run):
         return _MUST_RUN, entry
-    if PROBE in forced:
+    if job.directives.is_probe:
         store = DataStoreDocument(client.perform, workflow_of(job.attempt.run))
         return (
             replace(_MUST_RUN, temporary=lacking(task, data, store)) if isinstance(task, Step) else _MUST_RUN
@@ -642,7 +579,7 @@ def _answer_for(
 
 
 def _with_temporary(ended: AttemptEnd, task: BaseTask, job: SingleJob) -> AttemptEnd:
-    if isinstance(task, Step) and (task._temporary or REMAKE in job.forced) and ended.temporary is None:
+    if isinstance(task, Step) and (task._temporary or job.directives.must_run) and ended.temporary is None:
         return replace(ended, temporary=made_by(task))
     return ended
 
@@ -669,41 +606,3 @@ def _moved(value: buffers.MovingFile) -> MemoryFile:
 def _python_parts(task: BaseTask) -> dict[str, object]:
     """The attributes whose packages can affect the result of a task. None of them reach a command."""
     return vars(task) if task._command_reach() is None else {}
-
-
-def _saved(result: buffers.OutOfBandPickle, *, is_passed: bool) -> bytes | MemoryFile:
-    """A copy of a result for the node."""
-    fill = buffers.files.fill_for_chain if is_passed else buffers.pooled_file
-    return buffers.to_bytes_or_file([bytes(result.pickled)], result.large, fill)
-
-
-def _selects_all(ended: AttemptEnd) -> bool:
-    """Whether the owner is sure to accept this end, and to start the successors of the task."""
-    has_caught_errors = any(note.error for note in ended.outcome.notes)  # The owner may blame the host for them.
-    return ended.state is _COMPLETED and ended.limit is None and ended.temporary is None and not has_caught_errors
-
-
-def _plain_value(ended: AttemptEnd) -> bytes | None:
-    """The value of a completed task, if it is small and there is nothing else to report; otherwise None."""
-    value = ended.value
-    if type(value) is not bytes or len(value) > MAX_VALUE_BYTES:
-        return None
-    return value if ended == AttemptEnd(_COMPLETED, PLAIN, value, None, length=ended.length) else None
-
-
-def _end_frame(
-    number: int,
-    ended: AttemptEnd,
-    started_at: float,
-    ended_at: float,
-    is_last: bool,
-    continues: bool = False,
-) -> tuple[TaskEnded, MemoryFile | None]:
-    """The report to the node about the end of a task, followed by its value if this is large."""
-    value = ended.value
-    small, large = (ended.earlier_results, value) if isinstance(value, MemoryFile) else (value, ended.rows_file)
-    outcome = None if ended.outcome is PLAIN else ended.outcome
-    first = (ended.state, small, ended.limit, outcome, started_at, ended_at, is_last, ended.rows)
-    more = (dict(ended.files or {}), ended.usage, ended.dependencies, ended.labels, ended.needs)
-    last = (ended.kept, ended.length, ended.error)
-    return TaskEnded(number, *first, 0, *more, *last, ended.links, ended.temporary, ended.inputs, continues), large

@@ -10,7 +10,6 @@ from meshflow.protocol.outcomes import Outcome
 from meshflow.protocol.profile import NO_PROFILE, Interpreter, Profile, profile_of
 from meshflow.protocol.resources import CPUS, amounts_of, devices_of, units_of, with_devices
 from meshflow.protocol.structs import Struct, field, replace
-from meshflow.protocol.task_calls import MAY_LEND
 from meshflow.system.host_resources import THREAD_VARIABLES
 from meshflow.system.memory_file import MemoryFile
 
@@ -94,7 +93,7 @@ class Assignment(Struct, frozen=False, eq=False):
         if not (needs := self.job.needs):
             return tenant
         if units := units_of(needs):
-            may_lend = isinstance(self.job, DagJob) and MAY_LEND in self.job.forced
+            may_lend = isinstance(self.job, DagJob) and self.job.directives.may_lend
             tenant = RunId(" ".join([tenant, *units, *["lends"] * may_lend]))
         cpus = amounts_of(needs).get(CPUS)
         return RunId(with_devices(f"{tenant} {cpus}" if cpus else tenant, devices_of(needs)))

@@ -15,7 +15,6 @@ from meshflow.processes.supervisor.allocation import Allocator
 from meshflow.processes.supervisor.assignment import Assignment
 from meshflow.processes.supervisor.interpreters import Choice, Interpreters
 from meshflow.protocol.attempts import Attempt
-from meshflow.protocol.dependencies import OTHER_VERSIONS, UNBUILT
 from meshflow.protocol.jobs import DagJob, InstanceJob, Job, TaskJob
 from meshflow.protocol.profile import Interpreter, profile_of
 from meshflow.protocol.requests import WriteOutput
@@ -24,7 +23,7 @@ from meshflow.protocol.structs import replace
 
 _MAX_PRINTED_BYTES = 1024 * 1024
 
-_WITHOUT_ENVIRONMENT = Interpreter(UNBUILT, ())
+_WITHOUT_ENVIRONMENT = Interpreter("without environment", ())
 """The Python of the node, in processes that no other jobs use."""
 
 
@@ -73,7 +72,8 @@ class Preparation:
         """Prepare a job that has just begun to wait. No environment is built before a job turns out to need it."""
         job = assignment.job
         if isinstance(job, TaskJob | InstanceJob) and self.lacks_environment(job):
-            assignment.original, assignment.job = job, replace(job, forced=(*job.forced, UNBUILT))
+            assignment.original = job
+            assignment.job = replace(job, directives=replace(job.directives, is_unbuilt=True))
             assignment.interpreter = _WITHOUT_ENVIRONMENT
         else:
             self.choose_interpreter(assignment)
@@ -82,7 +82,7 @@ class Preparation:
         """Whether the environment of a job is not built, and a kept result could make the build unnecessary."""
         return (
             profile_of(job.profile).environment is not None
-            and OTHER_VERSIONS not in job.forced
+            and not job.directives.needs_same_versions
             and self._interpreters.would_build(job.attempt.run, job.profile)
         )
 

@@ -7,7 +7,7 @@ from difflib import get_close_matches
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from meshflow.errors import UsageError
-from meshflow.protocol.graph import AFTER_FILES_SLOT, AFTER_SLOT, ONLY, DagDefinition, DagSpec, Edge
+from meshflow.protocol.graph import AFTER_FILES_SLOT, AFTER_SLOT, DagDefinition, DagSpec, Edge
 from meshflow.protocol.structs import replace
 
 if TYPE_CHECKING:
@@ -60,11 +60,16 @@ def restricted(submission: "Submission", part: Part) -> "Submission":
     dags = {}
     for name, dag in submission.dags.items():
         spec = _until(dag.spec, until)
-        forced = (*spec.forced, *again, *(ONLY + each for each in part.only))
-        dags[name] = DagDefinition(replace(spec, forced=tuple(dict.fromkeys(forced))), dag.payloads)
+        given = spec.directives
+        directives = replace(given, again=_united(given.again, again), only=_united(given.only, part.only))
+        dags[name] = DagDefinition(spec.with_directives(directives), dag.payloads)
     if cut := {*again} - {task.name for dag in dags.values() for task in dag.spec.tasks}:
         raise UsageError(f"--again {min(cut)} is not among the steps up to {', '.join(part.until)}")
     return dataclasses.replace(submission, dags=dags)
+
+
+def _united(first: Sequence[str], second: Sequence[str]) -> tuple[str, ...]:
+    return tuple(dict.fromkeys([*first, *second]))
 
 
 def _tasks_of(specs: Iterable[DagSpec], steps: Sequence[str], option: str) -> list[str]:

@@ -15,7 +15,6 @@ from meshflow.errors import UsageError
 from meshflow.packing.bundles import bound_to_folder
 from meshflow.packing.submission import Submission
 from meshflow.protocol.catalog import POOLS, pools_in
-from meshflow.protocol.dependencies import OTHER_VERSIONS, TRACE
 from meshflow.protocol.graph import DagDefinition, Placement, Tasks, WorkflowSpec, compact
 from meshflow.protocol.limits import limit_of
 from meshflow.protocol.pools import Pool, own_queue
@@ -41,7 +40,7 @@ def placed(submission: Submission, placement: Placement) -> Submission:
     if placement.pool:
         dags = {name: _in_pool(dag, placement.pool) for name, dag in dags.items()}
     if placement.is_traced:
-        dags = _forcing(dags, TRACE)
+        dags = _directed(dags, is_traced=True)
     return dataclasses.replace(submission, spec=replace(submission.spec, placement=placement), dags=dags)
 
 
@@ -81,11 +80,14 @@ def remaking(submission: Submission) -> Submission:
     """
     if submission.has_parts:
         raise UsageError("a flow of flows packs its flows only when it runs; use --remake on each of them")
-    return dataclasses.replace(submission, dags=_forcing(submission.dags, OTHER_VERSIONS))
+    return dataclasses.replace(submission, dags=_directed(submission.dags, needs_same_versions=True))
 
 
-def _forcing(dags: dict[str, DagDefinition], word: str) -> dict[str, DagDefinition]:
-    return {name: replace(dag, spec=replace(dag.spec, forced=(*dag.spec.forced, word))) for name, dag in dags.items()}
+def _directed(dags: dict[str, DagDefinition], **directives: bool) -> dict[str, DagDefinition]:
+    return {
+        name: replace(dag, spec=dag.spec.with_directives(replace(dag.spec.directives, **directives)))
+        for name, dag in dags.items()
+    }
 
 
 def _warn_of_repeated_limits(submission: Submission) -> None:

@@ -14,7 +14,6 @@ from meshflow.ids import workflow_of
 from meshflow.protocol import wire
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.effects import AnswerTask
-from meshflow.protocol.inbox import WAIT_WORD, ValueWait
 from meshflow.protocol.jobs import ChainJob, InstanceJob, Job, PackJob, SingleJob, TaskJob
 from meshflow.protocol.keys import Part, part_key, value_key
 from meshflow.protocol.member import NO_DISK
@@ -35,7 +34,6 @@ from meshflow.protocol.resources import (
     period_of,
     total_of,
 )
-from meshflow.protocol.structs import msgspec
 from meshflow.testing.sim.caller import Requests, RunStopping, ScriptedCaller
 from meshflow.testing.sim.commits import Commits
 from meshflow.testing.sim.programs import Program, result_of, result_of_job
@@ -90,9 +88,7 @@ class _Process:
             execution.result = result_of(self.program.argument, [execution.result])
         if not self.program.is_wait:
             return
-        for word in self.job.forced:
-            if word.startswith(WAIT_WORD):
-                execution.wait = msgspec.json.decode(word.removeprefix(WAIT_WORD), type=ValueWait)
+        execution.wait = self.job.directives.wait
         require(execution.wait is not None and execution.wait.is_over, f"{execution} has started during its wait")
         if execution.wait is None or execution.wait.value is None:
             self.program = replace(self.program, state=State.FAILED)

@@ -8,7 +8,8 @@ from meshflow.models.task_data import MultiTaskData, TaskData
 from meshflow.processes.runner.cache_client import AttemptEnd
 from meshflow.processes.runner.offers import Offer
 from meshflow.protocol import dependencies, wire
-from meshflow.protocol.dependencies import REMAKE, Record, get_dependency, push_dependency, set_dependency
+from meshflow.protocol.dependencies import Record, get_dependency, push_dependency, set_dependency
+from meshflow.protocol.directives import NO_DIRECTIVES, Directives
 from meshflow.protocol.earlier_calls import EarlierTask
 from meshflow.protocol.jobs import CalledAs
 from meshflow.protocol.outcome_adapter import with_outcome
@@ -38,13 +39,15 @@ class Retry:
 
     ask = perform
 
-    def offer(self, code="code", number=1, forced=()):
-        job = SimpleNamespace(attempt=attempt(0), inputs=["parent"], forced=forced)
+    def offer(self, code="code", number=1, directives=NO_DIRECTIVES):
+        job = SimpleNamespace(attempt=attempt(0), inputs=["parent"], directives=directives)
         data = MultiTaskData(dataset=TaskData({"number": number}))
         return Offer(self, job, CalledAs("fit", "path", code, "offer"), self.task, data)
 
 
-@pytest.mark.parametrize("change", [{"code": "edited"}, {"number": 2}, {"forced": (REMAKE,)}], ids=str)
+@pytest.mark.parametrize(
+    "change", [{"code": "edited"}, {"number": 2}, {"directives": Directives(must_run=True)}], ids=str
+)
 def test_a_result_is_kept_only_for_the_same_code_and_input(change):
     retry = Retry()
     assert retry.offer().answer().value == b"earlier"

@@ -6,7 +6,7 @@ import pytest
 
 from meshflow.processes.runner import unbuilt
 from meshflow.processes.runner.cache_client import AttemptEnd
-from meshflow.protocol.dependencies import UNBUILT
+from meshflow.protocol.directives import Directives
 from meshflow.protocol.outcomes import PLAIN
 from meshflow.protocol.profile import Profile
 from meshflow.protocol.records import State
@@ -29,6 +29,6 @@ def test_work_and_values_of_other_packages_need_the_environment(state, packages,
 
 
 def test_no_function_runs_outside_its_environment(single, tmp_path):
-    end = single.run(lambda *_: (tmp_path / "ran").touch(), forced=(UNBUILT,))
+    end = single.run(lambda *_: (tmp_path / "ran").touch(), directives=Directives(is_unbuilt=True))
     assert end.state is State.FAILED
     assert not (tmp_path / "ran").exists()

@@ -1,0 +1,36 @@
+"""What a user, an owner or a node asks of an attempt, beyond running its task."""
+
+from meshflow.protocol.inbox import ValueWait
+from meshflow.protocol.structs import Struct
+
+
+class Directives(Struct):
+    """The first four fields come from the user, and hold for a whole dag. The others hold for one job."""
+
+    again: tuple[str, ...] = ()
+    """The tasks that must not take their results from the cache."""
+    only: tuple[str, ...] = ()
+    """Each `name=value`: a task whose rows have only other values of this name does not run."""
+    needs_same_versions: bool = False
+    """Whether a result is made again if it was made with other versions of packages or programs (`--remake`)."""
+    is_traced: bool = False
+    """Whether tasks run their programs under `strace`, unless they say otherwise."""
+
+    is_probe: bool = False
+    """Whether the attempt only looks for an earlier result (`core/owner/probes.py`)."""
+    must_run: bool = False
+    """Whether the task runs in spite of any earlier result, because its temporary outputs are needed."""
+    is_last: bool = False
+    """With `only`: whether nothing follows the task, so that a result without its temporary outputs is of no use."""
+    first_attempt: int = 0
+    """The attempt that has made the task's first call; 0: none. The task draws the random numbers of that attempt
+    again, so that it finds its calls."""
+    may_lend: bool = False
+    """See `TaskSpec.may_lend`."""
+    wait: ValueWait | None = None
+    """For `wait_for`: the wait, which is over."""
+    is_unbuilt: bool = False
+    """Whether the node tries the job without its environment (`processes/runner/unbuilt.py`)."""
+
+
+NO_DIRECTIVES = Directives()
