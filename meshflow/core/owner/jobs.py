@@ -9,6 +9,7 @@ from meshflow.core.owner.large_inputs import LargeInputs, inputs_bytes
 from meshflow.core.owner.scheduler import DagScheduler
 from meshflow.core.owner.task_placement import TaskPlacement
 from meshflow.core.run.chains import ChainLength, followers
+from meshflow.core.run.grouping import packs_of
 from meshflow.core.run.job_builder import JobBuilder
 from meshflow.ids import NO_NODE, NodeId
 from meshflow.protocol.attempts import Attempt
@@ -69,18 +70,17 @@ class JobFactory:
             pack_size = 1  # The attempts of a pack have one number.
         if self.chain_length.expects_large and tasks and self._run.only_child(tasks[0]) is not None:
             pack_size = 1  # A pack would make all its large values before the first one is read.
-        for pack in self._run.packs(tasks, pack_size):
+        for pack in packs_of(self._run, tasks, pack_size):
             parent_inputs = self._blobs.inputs(pack[0], members)
             inputs = self._large.fit(parent_inputs)
             waits = self.waits_for_log or self._run.tasks.shapes[pack[0]].at_most_once or inputs != parent_inputs
-            is_caller = pack[0] in self._run.calls.callers
             first = self._single(pack[0], inputs)
-            if len(pack) > 1 and not first.blobs and not is_caller:
+            if len(pack) > 1 and not first.blobs:
                 yield PreparedJob(self._builder.pack(first, pack[1:]), parent_inputs, waits)
                 continue
             for task in pack:
                 job = first if task == pack[0] else self._single(task, inputs)
-                limit = 0 if waits or is_caller else self.chain_length.limit
+                limit = 0 if waits else self.chain_length.limit
                 more = followers(self._run, task, limit, self._returned.get(task, 0)) if limit else ()
                 if more and (chain := self._chain(job, more, members)):
                     yield PreparedJob(chain, sum(chain.more_inputs, parent_inputs), waits)

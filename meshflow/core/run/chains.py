@@ -16,6 +16,7 @@ Invariants:
 """
 
 from meshflow.core.run.dagrun import DagRun
+from meshflow.core.run.grouping import may_chain
 from meshflow.protocol.records import State
 
 _FIRST_LENGTH = 8
@@ -65,15 +66,15 @@ def followers(run: DagRun, task: int, limit: int, returned_count: int = 0) -> tu
     first, number = run.tasks.shapes[task], run.attempts[task]
     if number == returned_count:
         number = 0
-    if (child := run.only_child(task)) is None or not _is_plain(run, task):
+    if (child := run.only_child(task)) is None or not may_chain(run, task):
         return ()
     kind = first.queue, first.priority, run.profile_of(first)
     while len(found) < limit and child is not None:
         spec = run.tasks.shapes[child]
-        is_similar = (spec.queue, spec.priority, run.profile_of(spec)) == kind and child not in run.calls.callers
+        is_similar = (spec.queue, spec.priority, run.profile_of(spec)) == kind
         if not (
             is_similar
-            and _is_plain(run, child)
+            and may_chain(run, child)
             and run.states[child] is State.WAITING
             and run.attempts[child] == number
         ):
@@ -81,11 +82,3 @@ def followers(run: DagRun, task: int, limit: int, returned_count: int = 0) -> tu
         found.append(child)
         child = run.only_child(child)
     return tuple(found)
-
-
-def _is_plain(run: DagRun, task: int) -> bool:
-    spec = run.tasks.shapes[task]
-    if task in run.needs.own or spec.is_builtin or (run.spec.reusing and run.mapped_name(task) in run.spec.reusing):
-        return False
-    is_special = spec.at_most_once or spec.resumes or spec.always or spec.files or spec.has_files or spec.needs
-    return spec.timeout_s is None and not (is_special or spec.limit or spec.wait_name) and spec.splits is None

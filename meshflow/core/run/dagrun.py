@@ -43,7 +43,7 @@ from meshflow.core.run.failures import Failures
 from meshflow.core.run.needs import Needs
 from meshflow.core.run.notes import merged
 from meshflow.core.run.outcome import caused_by_task, is_more_severe, not_started, run_ended
-from meshflow.core.run.packs import ends_of, kind_of, packs
+from meshflow.core.run.packs import ends_of
 from meshflow.core.run.rows import Rows, whole
 from meshflow.core.run.task_calls import called_dag
 from meshflow.core.run.task_graph import TaskGraph
@@ -233,24 +233,6 @@ class DagRun(TaskGraph):
             return [task for task in tasks if task in cleanups]
         pending, states = self._pending_parents, self.states
         return [task for task in tasks if not pending[task] and not states[task].is_final]
-
-    def kind(self, task: int) -> object:
-        """The properties that all tasks of a pack have in common."""
-        return (
-            None if task in self._mapped or task in self.calls.specs or task in self.calls.callers else self._kind(task)
-        ) or task
-
-    def _kind(self, task: int) -> object:
-        return kind_of(self.tasks.shapes[task], self.attempts[task], self._parents[task])
-
-    def packs(self, tasks: Sequence[int], size: int) -> Iterable[Sequence[int]]:
-        """Divide the tasks into packs of up to `size`. Most often all of them are of one kind, which is found out
-        without a call for each."""
-        if size > 1 and tasks and not self._mapped and not self.calls.specs and self._kind(tasks[0]) is not None:
-            columns: tuple[Sequence[object], ...] = (self.tasks.shapes, self.attempts, self._parents)
-            if all([each[task] for task in tasks].count(each[tasks[0]]) == len(tasks) for each in columns):
-                return [tasks[start : start + size] for start in range(0, len(tasks), size)]
-        return packs(tasks, self.kind, size)
 
     def awaited(self, task: int, most: int) -> list[int]:
         """The tasks that must end before this one can start; nothing if it has more than `most` parents. For a

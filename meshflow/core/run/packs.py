@@ -5,8 +5,7 @@ Each task of a pack is still a separate attempt: it ends, is returned, or is los
 
 Invariants:
 1. The tasks of a pack differ only in their numbers and names, and their inputs are sent with the job.
-2. A pack contains no `at_most_once` task, because its tasks run again if their process dies, and no task with a
-   timeout.
+2. A pack contains no task that `grouping.py` excludes.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -14,7 +13,6 @@ from typing import Any
 
 from meshflow.ids import NodeId
 from meshflow.protocol.attempts import Attempt
-from meshflow.protocol.graph import TaskSpec
 from meshflow.protocol.jobs import DagJob, PackJob
 from meshflow.protocol.messages import Completed, Finished
 from meshflow.protocol.records import Entry, PackEnded, PackStarted, SingleEntry, State, TaskEnded, TaskStarted, Value
@@ -27,15 +25,6 @@ is still spread over slots."""
 def size_for(count: int, slots: int) -> int:
     """The number of tasks in a pack, if `count` tasks go to a node with this number of slots."""
     return max(1, min(_MAX_TASKS, count // max(1, slots)))
-
-
-def kind_of(spec: TaskSpec, *more: object) -> object:
-    """The properties that all tasks of a pack have in common; `more` contains further ones. None: such a
-    task is always sent alone."""
-    is_special = spec.at_most_once or spec.resumes or spec.limit or spec.has_files or spec.wait_name
-    if is_special or spec.timeout_s is not None or spec.splits is not None:
-        return None
-    return spec.payload, spec.queue, spec.persist, *more
 
 
 def packs(tasks: Sequence[int], kind: Callable[[int], object], size: int) -> Iterator[Sequence[int]]:

@@ -44,6 +44,8 @@ class TaskGraph:
 
     def __init__(self, spec: DagSpec, given: Tasks, kinds: Iterable[TaskSpec]) -> None:
         self.tasks = given
+        self.defined_count = len(given)
+        """The number of tasks in the dag itself."""
         self._maps: list[int] = []
         if any(shape.splits is not None for shape in kinds):
             self._maps = [task for task, shape in enumerate(given.shapes) if shape.splits is not None]
@@ -57,8 +59,8 @@ class TaskGraph:
         for edge in spec.edges:
             parents.setdefault(edge.child, []).append((edge.parent, edge.slot))
             children.setdefault(edge.parent, []).append(edge.child)
-        self._parents: list[Sequence[tuple[int, str | None]]] = _by_task(parents, len(given))
-        self._children: list[Sequence[int]] = _by_task(children, len(given))
+        self._parents: list[Sequence[tuple[int, str | None]]] = _by_task(parents, self.defined_count)
+        self._children: list[Sequence[int]] = _by_task(children, self.defined_count)
         self._instances: dict[int, range] = {}
         """`{mapped task: its instances}`, after the task was split."""
         self._mapped: dict[int, int] = {}
@@ -124,6 +126,11 @@ class TaskGraph:
         """The tasks that it waits for, with the slots of their edges."""
         return self._parents[task]
 
+    def are_alike(self, tasks: Sequence[int]) -> bool:
+        """Whether the tasks have the same options and parents. This makes no call for each task."""
+        columns: tuple[Sequence[object], ...] = (self.tasks.shapes, self._parents)
+        return all([each[task] for task in tasks].count(each[tasks[0]]) == len(tasks) for each in columns)
+
     def removers(self, task: int) -> list[int]:
         """The tasks that remove its temporary outputs, or wait for it to read those of others."""
         return [child for child in self._children[task] if self.tasks.shapes[child].is_remover]
@@ -170,7 +177,7 @@ class TaskGraph:
 
     def later_steps(self, step: int) -> list[int]:
         """The tasks of the dag that come after this one, directly or not, without instances and called tasks."""
-        count = len(self.spec.tasks)
+        count = self.defined_count
         return _reached([step], lambda task: [child for child in self._children[task] if child < count])
 
     def above(self, tasks: Iterable[int]) -> list[int]:
@@ -245,7 +252,7 @@ class TaskGraph:
         mapped = self.mapped_of(task)
         name, names, shapes = self.tasks.names[mapped], self.tasks.names, self.tasks.shapes
         children, call = self._children[mapped], self.calls.of_task.get(mapped)
-        end = len(self.spec.tasks) if call is None else call.tasks.stop
+        end = self.defined_count if call is None else call.tasks.stop
         return [
             child
             for child in children[: bisect_left(children, end)]  # Instances and later calls come last.
