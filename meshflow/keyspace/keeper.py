@@ -48,6 +48,10 @@ from meshflow.protocol.events import MemberDied, MemberJoined, MemberLeft, Membe
 from meshflow.protocol.key_messages import AskKeys, UseKeys
 from meshflow.protocol.keyspace_messages import AskToSave, Decided, Keeper, KeyspaceMessage, Layout
 from meshflow.protocol.messages import MembershipMessage, Message, Relayed, Signal, SignalAnswer
+from meshflow.protocol.noted_adapter import (
+    founder_entry,
+    read_founder,
+)
 from meshflow.protocol.records import Batch, Noted
 from meshflow.protocol.requests import Answer, Append, ReadLog
 from meshflow.store.store_thread import StoreThread
@@ -363,15 +367,14 @@ class KeeperLoop(EngineHost):
             return
         self._is_bootstrapping = True
         (keeper,) = layout.keepers
-        batch = Batch(KEYSPACE, 0, keeper.node, (Noted(" ".join(keeper)),), time.time())
+        batch = Batch(KEYSPACE, 0, keeper.node, (founder_entry(keeper),), time.time())
         self._store.ask([Append(batch), ReadLog(KEYSPACE)], self._on_bootstrapped)
 
     def _on_bootstrapped(self, answers: list[Answer]) -> None:
         self._is_bootstrapping = False
         _, log = answers
         if isinstance(log, tuple) and log and isinstance(log[0].entries[0], Noted):
-            node, voter, address = log[0].entries[0].text.split(" ")
-            layout = first(Keeper(NodeId(node), voter, address))
+            layout = first(read_founder(log[0].entries[0]))
             self.member.handle(self._membership.me.id, Decided(layout), self._loop.time(), now_ms())
             self.wake()
 

@@ -29,7 +29,7 @@ from meshflow.protocol.outcomes import (
     OutcomeFacts,
     Topic,
 )
-from meshflow.protocol.records import DagEnded, Noted, RunEnded, RunRecord, State, StopAsked, TaskEnded
+from meshflow.protocol.records import DagEnded, RunEnded, RunRecord, State, StopAsked, TaskEnded
 from meshflow.protocol.structs import from_line, replace, to_line
 
 Carrier = Finished | TaskEnded | StopAsked | DagEnded | RunEnded
@@ -73,7 +73,6 @@ _TOPICS_BY_STEP = (
     Topic.EDITED,
     Topic.OLD_VERSIONS,
 )
-_ENTRY_STARTS = {Topic.PACKAGES: "packages: ", Topic.HOSTS: "hosts: "}
 _CALL_STARTS = {Cause.UNLOADABLE: "the function cannot be loaded: ", Cause.MISSING_PACKAGE: "a package is missing: "}
 
 
@@ -135,27 +134,6 @@ def _facts(outcome: Outcome) -> OutcomeFacts:
 
 def _join(facts: OutcomeFacts, text: str, details: str = "") -> Outcome:
     return Outcome(facts.cause, text, details, facts.error, facts.notes, facts.task, facts.input_digest)
-
-
-# --- notes of owners ---
-
-
-def note_entry(note: Note) -> Noted:
-    """The log entry for a note about packages or hosts."""
-    return Noted(_ENTRY_STARTS[note.topic] + note.detail, note=note)
-
-
-def read_note(entry: Noted) -> Note | None:
-    """The note in a log entry; None: the entry is a warning without a topic."""
-    for topic, start in _ENTRY_STARTS.items() if entry.note is None else ():
-        if entry.text.startswith(start):
-            return Note(topic, entry.text.removeprefix(start))
-    return entry.note
-
-
-def tells_of_unobserved_node(entry: Noted) -> bool:
-    """Whether an owner of version 0.2.0 has warned of a node that records no dependencies."""
-    return entry.text == "a node of version 0.1.0 does not record what its tasks use, so a retry runs all tasks again"
 
 
 # --- signals from a dag run to its workflow run ---

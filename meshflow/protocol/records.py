@@ -384,19 +384,15 @@ class RunEnded(Struct, tag=66):
 
 
 class Noted(Struct, tag=67):
-    """A message for the user, for example about an unknown name in `limit`. Only `wait` and `call_event` affect the
-    run."""
+    """A message for the user, for example about an unknown name in `limit`. It is also the stored form of the typed
+    entries of `noted_adapter.py`, which alone uses the fields after `task`."""
 
     text: str
     task: int | None = None
     note: Note | None = None
-    """The same as data, if the warning has a topic (`outcome_adapter.read_note`)."""
     wait: ValueWait | None = None
-    """The task has begun or ended its wait for a value."""
     sent: SentValue | None = None
-    """Only in the inbox of a run."""
     call_event: str = ""
-    """`FOUND` or `DROPPED` of `task_calls.py`, for the call of the task."""
 
 
 SingleEntry = (
@@ -430,8 +426,3 @@ class Batch(Struct, tag=68):
 
     def __post_init__(self) -> None:
         untag(self, "entries")
-
-    @property
-    def sent_value(self) -> SentValue | None:
-        """The value in a batch of an inbox."""
-        return next((entry.sent for entry in self.entries if isinstance(entry, Noted)), None)

@@ -12,10 +12,6 @@ from meshflow.protocol.structs import Struct
 CALL, AWAIT_CALLS = "call", "await_calls"
 """The actions of the signals. A task that waits for the answer to `AWAIT_CALLS` lends its slot."""
 
-FOUND, DROPPED = "found", "dropped"
-"""The values of `Noted.call_event`: a later attempt of the caller has made an open call again; the call is cancelled,
-but a later attempt must not get that failure."""
-
 CHECKED_KINDS = (Kind.READ, Kind.LINK, Kind.LISTED, Kind.TREE, Kind.INPUT, Kind.INPUTS, Kind.SAVED)
 WRITTEN_KINDS = (Kind.WROTE, Kind.APPENDED)
 """The dependencies in `CallEnd.files`."""

@@ -26,6 +26,10 @@ from meshflow.core.run.task_table import Change, ChangeKind, TaskTable, TaskView
 from meshflow.ids import NodeId, RunId, dag_run_id, dag_run_name
 from meshflow.moved import former_names
 from meshflow.protocol.graph import DagSpec, Edge, WorkflowSpec
+from meshflow.protocol.noted_adapter import (
+    CallChange,
+    read_noted,
+)
 from meshflow.protocol.outcome_adapter import encode_reason, read_outcome
 from meshflow.protocol.outcomes import PLAIN, Cause, Note, Outcome, Topic
 from meshflow.protocol.records import (
@@ -363,7 +367,7 @@ class RunView:
                 return self._claim_dag(dag, self._node_name(node), at)
             case RunEnded():
                 return self._end_dag(dag, entry, at)
-            case Noted(text=text, task=index, call_event=""):
+            case Noted(text=text, task=index) if not isinstance(read_noted(entry), CallChange):
                 if index is None:
                     return [replace(_of_dag(JobNotedEvent, dag, at, self.run), reason=text)]
                 return [self._of_task(JobNotedEvent, dag, dag.tasks[index], at, reason=text)]

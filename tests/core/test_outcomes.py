@@ -10,15 +10,13 @@ from meshflow.protocol import wire
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.outcome_adapter import (
     encode_reason,
-    note_entry,
-    read_note,
     read_outcome,
     read_signal_outcome,
     signal_arguments,
     with_outcome,
 )
 from meshflow.protocol.outcomes import PLAIN, Cause, ErrorInfo, ErrorKind, Note, Outcome, Topic
-from meshflow.protocol.records import Noted, RunEnded, RunRecord, State, Stop, StopAsked, TaskEnded
+from meshflow.protocol.records import RunEnded, RunRecord, State, Stop, StopAsked, TaskEnded
 from tests.core.builders import dag, ended, finished
 
 ATTEMPT = Attempt(RunId("run"), 0, 1, 1)
@@ -84,7 +82,6 @@ def test_logs_without_facts_keep_their_flag_and_every_note() -> None:
     assert read_outcome(ended(0, State.LOST, retry=True, is_interrupted=True)).cause is Cause.INTERRUPTED
     reason = encode_reason(PLAIN.with_notes(Note(topic, "x") for topic in WORDINGS))
     assert [note.topic for note in read_outcome(ended(0, reason=reason)).notes] == [*WORDINGS]
-    assert read_note(Noted(note_entry(Note(Topic.HOSTS, "x")).text)) == Note(Topic.HOSTS, "x")
 
 
 @pytest.mark.parametrize(

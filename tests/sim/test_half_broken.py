@@ -7,7 +7,10 @@ import pytest
 from meshflow.ids import NodeId
 from meshflow.protocol.events import RunClaimed
 from meshflow.protocol.member import NO_DISK, NO_LINK, SLOW_INPUT, STARVED, Member, keeper_name
-from meshflow.protocol.outcome_adapter import note_entry, read_outcome
+from meshflow.protocol.noted_adapter import (
+    as_noted,
+)
+from meshflow.protocol.outcome_adapter import read_outcome
 from meshflow.protocol.outcomes import Note, Topic
 from meshflow.protocol.records import State, Stop, TaskEnded
 from meshflow.testing.sim.checks import alive_in_view, check_all, log_of
@@ -63,7 +66,7 @@ def test_a_host_without_the_data_costs_no_retry_gets_no_more_of_the_work_and_is_
     text = "node n3 on host3 has failed tasks 'load' that others complete, and is avoided"
     text = f"{text}: {NO_FOLDER}"
     assert problems(cluster, [*healthy, bad]) == [("failing_node", text)]
-    assert note_entry(Note(Topic.HOSTS, text)) in [
+    assert as_noted(Note(Topic.HOSTS, text)) in [
         each for batch in log_of(cluster, f"{run}/main:1") for each in batch.entries
     ]
     cluster.nodes[bad].life.error = None

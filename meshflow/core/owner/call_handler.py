@@ -24,14 +24,17 @@ from meshflow.protocol import wire
 from meshflow.protocol.earlier_calls import CALLS, order_key
 from meshflow.protocol.effects import Send
 from meshflow.protocol.messages import Signal, SignalAnswer
+from meshflow.protocol.noted_adapter import (
+    CallDropped,
+    CallFound,
+    as_noted,
+)
 from meshflow.protocol.outcome_adapter import with_outcome
 from meshflow.protocol.outcomes import Cause, Outcome
-from meshflow.protocol.records import Noted, State, Stop, TaskEnded
+from meshflow.protocol.records import State, Stop, TaskEnded
 from meshflow.protocol.structs import replace
 from meshflow.protocol.task_calls import (
     AWAIT_CALLS,
-    DROPPED,
-    FOUND,
     CallEnd,
     CallEnds,
     CallRequest,
@@ -99,7 +102,7 @@ class CallHandler:
             case CancelCall(key=key):
                 if key in caller.open:
                     if request.is_dropped:
-                        self._log_event(caller.open[key], DROPPED)
+                        self._scheduler.record(as_noted(CallDropped(caller.open[key].result)))
                     self._cancel(caller.open[key], f"cancelled by task {self._fold.tasks.names[task]!r}")
                 return CallEnds(())
             case _:
@@ -120,16 +123,13 @@ class CallHandler:
         call with a new key, this attempt cannot find an orphaned wait."""
         calls, is_new = self._fold.calls, key not in caller.by_key and key not in caller.superseded_keys
         if key in caller.open and calls.is_orphaned(caller.open[key]):
-            self._log_event(caller.open[key], FOUND)
+            self._scheduler.record(as_noted(CallFound(caller.open[key].result)))
         elif is_new and self._diverged.get(task) != caller.restarts:
             self._diverged[task] = caller.restarts
             orphans = filter(calls.is_orphaned, caller.open.values())
             for call in [call for call in orphans if all(calls.specs[each].wait_name for each in call.tasks)]:
-                self._log_event(call, DROPPED)
+                self._scheduler.record(as_noted(CallDropped(call.result)))
                 self._cancel(call, "cancelled, because its caller has started again and has made other calls")
-
-    def _log_event(self, call: Call, event: str) -> None:
-        self._scheduler.record(Noted(f"its caller has {event} the call", call.result, call_event=event))
 
     def _ends(self, caller: Caller, start: int) -> CallEnds:
         ends: list[CallEnd] = []

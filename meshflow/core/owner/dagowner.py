@@ -42,7 +42,9 @@ from meshflow.protocol.effects import Effect
 from meshflow.protocol.graph import DagDefinition
 from meshflow.protocol.jobs import DagJob
 from meshflow.protocol.messages import Reports
-from meshflow.protocol.outcome_adapter import note_entry
+from meshflow.protocol.noted_adapter import (
+    as_noted,
+)
 from meshflow.protocol.outcomes import Note, Topic
 from meshflow.protocol.records import RunRecord, State, Stop, StopAsked
 
@@ -237,7 +239,7 @@ class DagOwner:
         """Write the log, after jobs were sent. `is_last` is as in `DagWriter.flush`."""
         for topic, notes in ((Topic.PACKAGES, self.placement.fits.notes), (Topic.HOSTS, self.placement.faults.notes)):
             while notes and not self.writer.is_ending:
-                self.log.add(note_entry(Note(topic, notes.pop(0))))
+                self.log.add(as_noted(Note(topic, notes.pop(0))))
         return self.writer.flush(now, wall_at, is_last=is_last)
 
     def deadline(self) -> float:

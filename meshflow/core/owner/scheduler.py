@@ -46,6 +46,9 @@ from meshflow.core.run import order
 from meshflow.core.run.dagrun import NOTHING, DagRun, Step
 from meshflow.ids import NO_NODE, NodeId
 from meshflow.protocol.effects import Effect
+from meshflow.protocol.noted_adapter import (
+    as_noted,
+)
 from meshflow.protocol.records import (
     Entry,
     PackEnded,
@@ -296,9 +299,8 @@ class DagScheduler:
         """Log the waits that begin or end. A task gets its value only after the log says which value that is."""
         released: dict[int, None] = {}
         for entry in self.value_waits.entries(now, wall_offset_s) if self.value_waits else ():
-            assert entry.wait is not None
-            self.record(entry, len(entry.wait.value.text.encode()) if entry.wait.value else 0)
-            if entry.wait.is_over and entry.task is not None:
+            self.record(as_noted(entry), len(entry.wait.value.text.encode()) if entry.wait.value else 0)
+            if entry.wait.is_over:
                 released[entry.task] = None
         if released:
             self.hold_until_logged([*released])

@@ -18,7 +18,11 @@ from meshflow.core.owner.wait_contexts import WaitContexts
 from meshflow.core.run.dagrun import DagRun
 from meshflow.ids import RunId, workflow_of
 from meshflow.protocol.inbox import ValueWait, inbox_of
-from meshflow.protocol.records import Batch, Noted
+from meshflow.protocol.noted_adapter import (
+    WaitChanged,
+    sent_value,
+)
+from meshflow.protocol.records import Batch
 from meshflow.protocol.requests import ReadLog
 from meshflow.protocol.structs import replace
 
@@ -64,7 +68,7 @@ class ValueWaits:
         waiting = self._waiting.get(self._fold.tasks.shapes[task].wait_name, ())
         return task in self._new or task in self._orphans or any(task == each for _, each in waiting)
 
-    def entries(self, now: float, wall_offset_s: float) -> Iterator[Noted]:
+    def entries(self, now: float, wall_offset_s: float) -> Iterator[WaitChanged]:
         """The beginnings and ends of waits. The caller must record each entry before it takes the next one."""
         self._wall_offset_s = wall_offset_s
         if self._calls_revision != self._fold.calls.revision:
@@ -90,7 +94,7 @@ class ValueWaits:
             if self._take_turn(task := heapq.heappop(self._deadlines)[1]):
                 yield self._end(task, None)
 
-    def _repeat_values(self) -> Iterator[Noted]:
+    def _repeat_values(self) -> Iterator[WaitChanged]:
         tasks, self._unchecked = self._unchecked, []
         for task in filter(self._is_waiting, tasks):
             if (batch := self._repeated.pop(self._fold.value_waits[task].context, None)) is not None:
@@ -111,12 +115,12 @@ class ValueWaits:
     def _is_waiting(self, task: int) -> bool:
         return self._states.codes[task] == AWAITING and not self._fold.value_waits[task].is_over
 
-    def _beginning(self, task: int, wall_at: float) -> Noted:
+    def _beginning(self, task: int, wall_at: float) -> WaitChanged:
         shape = self._fold.tasks.shapes[task]
         command = f"meshflow send {workflow_of(self._run)} {shlex.quote(shape.wait_name)} VALUE"
         until = None if shape.wait_s is None else wall_at + shape.wait_s
         wait = ValueWait(shape.wait_name, wall_at, until, command, context=self._contexts.of(task))
-        return Noted(f"waits for a value; to send it: {command}", task, wait=wait)
+        return WaitChanged(task, wait)
 
     def _enqueue(self, task: int, wait: ValueWait) -> None:
         heapq.heappush(self._waiting.setdefault(wait.name, []), (wait.since, task))
@@ -125,11 +129,10 @@ class ValueWaits:
             heapq.heappush(self._deadlines, (wait.until, task))
         self._changed[wait.name], self.wants_read = None, True
 
-    def _end(self, task: int, batch: Batch | None) -> Noted:
-        seq, value = (-1, None) if batch is None else (batch.seq, batch.sent_value)
+    def _end(self, task: int, batch: Batch | None) -> WaitChanged:
+        seq, value = (-1, None) if batch is None else (batch.seq, sent_value(batch))
         wait = replace(self._fold.value_waits[task], is_over=True, value=value, seq=seq)
-        sender = f" from {value.user}" if value and value.user else ""
-        return Noted("its timeout has passed" if value is None else f"its value has arrived{sender}", task, wait=wait)
+        return WaitChanged(task, wait)
 
     def _timeout_at(self) -> float:
         return self._deadlines[0][0] - self._wall_offset_s if self._deadlines else math.inf
@@ -150,7 +153,7 @@ class ValueWaits:
         self._reading_since = None
         for batch in batches:
             self._next_seq, self.wants_read = batch.seq + 1, True
-            if batch.seq in self._used or (value := batch.sent_value) is None:
+            if batch.seq in self._used or (value := sent_value(batch)) is None:
                 continue
             if value.context:
                 self._repeated[value.context] = batch

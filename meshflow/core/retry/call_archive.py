@@ -15,6 +15,10 @@ from meshflow.ids import NO_NODE, RunId
 from meshflow.protocol.earlier_calls import EarlierCall, EarlierCalls, EarlierTask
 from meshflow.protocol.graph import OF_LISTS
 from meshflow.protocol.inbox import ValueWait
+from meshflow.protocol.noted_adapter import (
+    WaitChanged,
+    read_noted,
+)
 from meshflow.protocol.outcome_adapter import with_outcome
 from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import Entry, Noted, State, TaskCalled
@@ -68,8 +72,10 @@ class CallArchive:
             self._turn += 1
             if isinstance(entry, TaskCalled):
                 self._add_call(entry)
-            elif isinstance(entry, Noted) and entry.wait is not None and entry.task is not None:
-                self._waits[entry.task] = entry.wait
+            elif isinstance(entry, Noted):
+                change = read_noted(entry)
+                if isinstance(change, WaitChanged):
+                    self._waits[change.task] = change.wait
             for row in attempt_rows((entry,), self._logged):
                 if row.is_last:
                     self._add_result(row)

@@ -9,7 +9,12 @@ import math
 from collections.abc import Collection, Sequence
 
 from meshflow.core.retry.selection import OldDag
-from meshflow.protocol.records import Batch, Noted, State
+from meshflow.protocol.noted_adapter import (
+    as_noted,
+    sent_value,
+    with_values,
+)
+from meshflow.protocol.records import Batch, State
 from meshflow.protocol.structs import replace
 
 ASKED_AGAIN = "a result from before its value is made again"
@@ -41,17 +46,17 @@ def unused_values(inbox: Sequence[Batch], dags: Collection[OldDag]) -> tuple[lis
     """The values that no task has got and that the new run gets, and a sentence for each name of the dropped ones."""
     tasks = [task for dag in dags for task in dag.history.table.tasks] if inbox else []
     used = {task.wait.seq: None for task in tasks if task.wait and task.state in (State.COMPLETED, State.FAILED)}
-    unused = [batch for batch in inbox if batch.seq not in used and batch.sent_value and not batch.sent_value.context]
+    unused = [batch for batch, value in with_values(inbox) if batch.seq not in used and not value.context]
     if not unused or all(_first_discarded(dag) == math.inf for dag in dags):
         return unused, []
-    names = {batch.sent_value.name: None for batch in unused if batch.sent_value}
+    names = {value.name: None for _, value in with_values(unused)}
     return [], [f"The unused value for {name!r} is dropped, because results change; send it again." for name in names]
 
 
 def repeated_values(inbox: Sequence[Batch], dags: Collection[OldDag]) -> list[Batch]:
     """The values that called waits have got in this run or before, with their contexts. A context lacks the results of
     the dag's own tasks, so there are no values if one of these is made again."""
-    contexts = {batch.sent_value.context: batch.seq for batch in inbox if batch.sent_value}
+    contexts = {value.context: batch.seq for batch, value in with_values(inbox)}
     for dag in dags if inbox else ():
         callers = {task.caller: None for task in dag.history.table.tasks}
         parents = {edge.parent: None for edge in dag.old_spec.edges}
@@ -62,7 +67,7 @@ def repeated_values(inbox: Sequence[Batch], dags: Collection[OldDag]) -> list[Ba
             if task.wait and task.state is State.COMPLETED:
                 contexts[task.wait.context] = task.wait.seq
     return [
-        replace(inbox[seq], entries=(Noted("", sent=replace(value, context=context)),))
+        replace(inbox[seq], entries=(as_noted(replace(value, context=context)),))
         for context, seq in contexts.items()
-        if context and (value := inbox[seq].sent_value)
+        if context and (value := sent_value(inbox[seq]))
     ]

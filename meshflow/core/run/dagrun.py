@@ -52,6 +52,12 @@ from meshflow.ids import NO_NODE, NodeId
 from meshflow.protocol.graph import AFTER_FILES_SLOT, AFTER_SLOT, FILES_SLOT, DagSpec, Tasks, TaskSpec, instance_name
 from meshflow.protocol.inbox import ValueWait
 from meshflow.protocol.jobs import Input
+from meshflow.protocol.noted_adapter import (
+    CallDropped,
+    CallFound,
+    WaitChanged,
+    read_noted,
+)
 from meshflow.protocol.outcome_adapter import read_outcome, with_outcome
 from meshflow.protocol.outcomes import PLAIN, Cause, Note, Outcome, Topic
 from meshflow.protocol.records import (
@@ -334,11 +340,13 @@ class DagRun(TaskGraph):
                 for task in tasks:
                     if states[task] is waiting:
                         states[task] = queued
-            case Noted(task=int(task), wait=ValueWait() as wait):
-                self.value_waits[task] = wait
-            case Noted(task=int(task), call_event=event) if event:
-                self.calls.note_event(task, event)
-            case Claimed() | Noted() | DagStarted() | DagRefused() | DagEnded():
+            case Noted():
+                match read_noted(entry):
+                    case WaitChanged(task=task, wait=wait):
+                        self.value_waits[task] = wait
+                    case CallFound() | CallDropped() as change:
+                        self.calls.note_change(change)
+            case Claimed() | DagStarted() | DagRefused() | DagEnded():
                 pass
             case _:
                 assert_never(entry)

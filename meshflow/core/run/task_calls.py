@@ -17,10 +17,13 @@ from collections.abc import Iterable, Mapping, Sequence
 from meshflow.core.run.call_paths import call_path
 from meshflow.protocol import wire
 from meshflow.protocol.graph import DagSpec, Edge, TaskSpec
+from meshflow.protocol.noted_adapter import (
+    CallChange,
+    CallDropped,
+)
 from meshflow.protocol.outcomes import Cause
 from meshflow.protocol.records import State, TaskCalled, TaskEnded, Value
 from meshflow.protocol.structs import Struct, field
-from meshflow.protocol.task_calls import DROPPED
 
 
 class CalledDag(Struct):
@@ -193,10 +196,10 @@ class TaskCalls:
             caller.lost_attempt = None
             self.revision += 1
 
-    def note_event(self, task: int, event: str) -> None:
-        """The log has this `Noted.call_event` for the call of a task."""
-        call = self.of_task[task]
-        if event == DROPPED:
+    def note_change(self, change: CallChange) -> None:
+        """The log says that a caller has found or dropped a call."""
+        call = self.of_task[change.task]
+        if isinstance(change, CallDropped):
             call.is_dropped = True
         else:
             call.restarts = self.callers[call.caller].restarts

@@ -31,7 +31,12 @@ from meshflow.labels import without_colors
 from meshflow.passwords import hide_passwords
 from meshflow.protocol.graph import DagSpec, Tasks, TaskSpec, instance_name
 from meshflow.protocol.inbox import ValueWait
-from meshflow.protocol.outcome_adapter import read_note, read_outcome, tells_of_unobserved_node
+from meshflow.protocol.noted_adapter import (
+    NodeUnobserved,
+    WaitChanged,
+    read_noted,
+)
+from meshflow.protocol.outcome_adapter import read_outcome
 from meshflow.protocol.outcomes import PLAIN, Cause, Note, Outcome
 from meshflow.protocol.records import (
     Claimed,
@@ -337,17 +342,22 @@ class TaskTable(Struct, frozen=False, kw_only=True):
                 self.is_claimed = True
             case StopAsked():
                 self.is_troubled = True
-            case Noted(task=int(task), wait=ValueWait() as wait):
-                self.tasks[task].wait = replace(wait, value=wait.value and replace(wait.value, text=""))
             case Noted():
-                self.has_unobserved_node |= tells_of_unobserved_node(entry)
-                if (note := read_note(entry)) is not None:
-                    self.misfits.append(note.detail)
+                self._apply_noted(entry)
             case RunEnded() | DagStarted() | DagRefused() | DagEnded():
                 pass
             case _:
                 assert_never(entry)
         return ()
+
+    def _apply_noted(self, entry: Noted) -> None:
+        match read_noted(entry):
+            case WaitChanged(task=task, wait=wait):
+                self.tasks[task].wait = replace(wait, value=wait.value and replace(wait.value, text=""))
+            case NodeUnobserved():
+                self.has_unobserved_node = True
+            case Note(detail=detail):
+                self.misfits.append(detail)
 
     def _add_call(self, entry: TaskCalled) -> None:
         dag = called_dag(entry, len(self.tasks), [self.tasks[task].name for task in entry.arguments.values()])

@@ -14,7 +14,11 @@ from meshflow.protocol import wire
 from meshflow.protocol.graph import DagDefinition, TaskSpec, WorkflowSpec
 from meshflow.protocol.inbox import SentValue, inbox_of
 from meshflow.protocol.messages import RunOpen
-from meshflow.protocol.records import Batch, Noted
+from meshflow.protocol.noted_adapter import (
+    as_noted,
+    with_values,
+)
+from meshflow.protocol.records import Batch
 from meshflow.protocol.requests import Append, GetBlob, ListRuns, ReadLog
 from meshflow.protocol.structs import replace
 from meshflow.session.connection.offline import OfflineMesh
@@ -103,11 +107,11 @@ def _append(run: "RunHandle", sent: SentValue) -> set[int]:
     mesh = run.session.mesh
     store = mesh.writable_store if isinstance(mesh, OfflineMesh) else mesh
     while True:
-        request = Append(Batch(inbox, seq, token, (Noted("", sent=sent),), time.time()))
+        request = Append(Batch(inbox, seq, token, (as_noted(sent),), time.time()))
         is_written, batches = store.perform([request, ReadLog(inbox, seq)])
         if is_written is True:
             return earlier
         if not (isinstance(batches, tuple) and batches):
             raise UsageError(f"the store has refused the value for {sent.name!r}: {is_written}")
-        earlier |= {each.seq for each in batches if each.sent_value.name == sent.name and not each.sent_value.context}
+        earlier |= {each.seq for each, value in with_values(batches) if value.name == sent.name and not value.context}
         seq = batches[-1].seq + 1

@@ -11,6 +11,11 @@
 from collections import defaultdict
 from collections.abc import Sequence
 
+from meshflow.protocol.noted_adapter import (
+    WaitChanged,
+    read_noted,
+    sent_value,
+)
 from meshflow.protocol.outcome_adapter import read_outcome
 from meshflow.protocol.outcomes import Cause
 from meshflow.protocol.records import Batch, Noted, State
@@ -84,16 +89,18 @@ def _check_executions(history: DagHistory, log: CallLog) -> None:
 def _check_deliveries(history: DagHistory, inbox: Sequence[Batch]) -> None:
     unused: dict[tuple[str, str], list[Batch]] = defaultdict(list)
     for sent in inbox:
-        assert sent.sent_value is not None
-        unused[sent.sent_value.name, sent.sent_value.context].append(sent)
+        value = sent_value(sent)
+        assert value is not None
+        unused[value.name, value.context].append(sent)
     reused = history.reused()
     notes = [(batch.at, entry) for batch in history.batches for entry in batch.entries if isinstance(entry, Noted)]
-    for logged_at, note in notes:
-        wait = note.wait
-        if wait is None or not wait.is_over or note.task in reused:
+    for logged_at, stored in notes:
+        note = read_noted(stored)
+        if not isinstance(note, WaitChanged) or not note.wait.is_over or note.task in reused:
             continue
+        wait = note.wait
         values = unused[wait.name, wait.value.context if wait.value else ""]
-        in_time = [each.sent_value for each in values[:1] if wait.until is None or each.at <= wait.until]
+        in_time = [sent_value(each) for each in values[:1] if wait.until is None or each.at <= wait.until]
         if wait.value is None:
             is_due = wait.until is not None and logged_at >= wait.until - _CLOCK_ERROR_S
             require(is_due, f"{history.run}: {wait} has timed out early, at {logged_at}")

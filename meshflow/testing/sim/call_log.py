@@ -7,6 +7,10 @@ from dataclasses import dataclass, field
 from meshflow.protocol import wire
 from meshflow.protocol.graph import DagDefinition, DagSpec, TaskSpec
 from meshflow.protocol.inbox import ValueWait
+from meshflow.protocol.noted_adapter import (
+    WaitChanged,
+    read_noted,
+)
 from meshflow.protocol.records import Entry, Noted, State, TaskCalled, TaskEnded, TaskStarted, ValuesLost
 from meshflow.testing.sim.violation import require
 
@@ -61,11 +65,16 @@ class CallLog:
                 for task in entry.tasks:
                     require(task not in self.call_of, f"the result of the called task {task} was not stored")
                     del self.ends[task]
-            case Noted(task=int(task), wait=ValueWait() as wait):
-                begun = self.waits.get(task)
-                is_its_end = begun is None or (wait.is_over and not begun.is_over and wait.until == begun.until)
-                require(is_its_end, f"the wait {begun} was logged again as {wait}")
-                self.waits[task] = wait
+            case Noted():
+                change = read_noted(entry)
+                if isinstance(change, WaitChanged):
+                    self._note_wait(change.task, change.wait)
+
+    def _note_wait(self, task: int, wait: ValueWait) -> None:
+        begun = self.waits.get(task)
+        is_its_end = begun is None or (wait.is_over and not begun.is_over and wait.until == begun.until)
+        require(is_its_end, f"the wait {begun} was logged again as {wait}")
+        self.waits[task] = wait
 
     def _add(self, call: LoggedCall, spec: TaskSpec) -> None:
         call.tasks.append(len(self.specs))

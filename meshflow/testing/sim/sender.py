@@ -5,6 +5,11 @@ from functools import partial
 
 from meshflow.ids import RunId, dag_run_id
 from meshflow.protocol.inbox import SentValue, inbox_of
+from meshflow.protocol.noted_adapter import (
+    WaitChanged,
+    as_noted,
+    read_noted,
+)
 from meshflow.protocol.records import Batch, Noted
 from meshflow.protocol.requests import Append
 from meshflow.testing.sim.call_scripts import APPROVAL, CALLING_DAG, OFFER
@@ -37,7 +42,8 @@ class Sender:
         clock = self._cluster.world.clock
         batches = log_of(self._cluster, self._dag_run)[self._read_count :]
         self._read_count += len(batches)
-        waits = [entry.wait for batch in batches for entry in batch.entries if isinstance(entry, Noted) and entry.wait]
+        notes = [read_noted(entry) for batch in batches for entry in batch.entries if isinstance(entry, Noted)]
+        waits = [note.wait for note in notes if isinstance(note, WaitChanged)]
         for wait in waits:
             if not wait.is_over and (wait.until is None or self._rng.random() < 0.5):
                 clock.after(self._rng.choice(_DELAYS_S), partial(self._send, wait.name))
@@ -49,6 +55,6 @@ class Sender:
         inbox = inbox_of(self._run)
         seq = len(log_of(cluster, inbox))
         value = SentValue(name, f"value {seq} for {self._run}", is_json=False)
-        batch = Batch(inbox, seq, value.text, (Noted("", sent=value),), cluster.now + WALL_OFFSET_S)
+        batch = Batch(inbox, seq, value.text, (as_noted(value),), cluster.now + WALL_OFFSET_S)
         assert cluster.world.store.perform([Append(batch)]) == [True]
         cluster.hint(self._dag_run)
