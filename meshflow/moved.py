@@ -258,7 +258,8 @@ _DEFINITIONS = {
     "client.http_client": "PageClient:client.client.PageClient",
     "client.local_mesh": "LocalMesh:LocalClient",
     "client.offline": "StoreAlone:OfflineMesh reach:connect_or_offline",
-    "client.retry": "submitted_as:infer_origin",
+    "client.retry": "submitted_as:client.reloading.infer_origin infer_origin:client.reloading.infer_origin "
+    "current_submission:client.reloading.current_submission tasks_of:client.reloading.tasks_of",
     "config.config": "passed_over:shadowed_file",
     "config.cron": "zone_named:find_zone",
     "config.document": (

@@ -37,6 +37,7 @@ LAYERS = (
         "volumes/__init__",
         "executors/",
         "flowserv/",
+        "attempts/",
     ),
     *("processes/", "processes/ipc/", "processes/supervisor/", "processes/runner/", "node/", "queue/"),
     *("views/", "session/", "session/connection/", "session/history/", "session/calls/", "session/runs/"),

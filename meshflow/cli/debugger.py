@@ -24,9 +24,10 @@ from functools import partial
 from types import CoroutineType, FrameType, TracebackType
 from typing import Any
 
+from meshflow.attempts.commands import has_commands_only
 from meshflow.client.debugging.recorded_task import Caller, RecordedTask, Tell
 from meshflow.client.debugging.replay import Replay, replaying
-from meshflow.client.debugging.shell import has_shell, open_shell
+from meshflow.client.debugging.shell import open_shell
 from meshflow.client.exit_codes import ExitCode
 from meshflow.errors import MeshflowError
 from meshflow.interpreter.loaded_modules import is_installed
@@ -55,9 +56,11 @@ def run_in_terminal(recorded: RecordedTask, caller: Caller, *, profile: bool) ->
         if (error := recorded.outcome.error) and error.folder not in ("", os.getcwd()):
             tell(f"note: on its node, relative paths started at {error.folder}; here they start at {os.getcwd()}")
         try:
-            if has_shell(replay) and not profile:
+            if has_commands_only(replay.attempt) and not profile:
                 return open_shell(replay, _print_error)  # Not wrapped, to be copied.
-            value = replay.call(partial(_profiling, lists_functions=not has_shell(replay)) if profile else nullcontext)
+            value = replay.call(
+                partial(_profiling, lists_functions=not has_commands_only(replay.attempt)) if profile else nullcontext
+            )
         except BaseException as error:  # Also `sys.exit`, and Ctrl-C in a task that hangs.
             return _examine(error, replay, tell, opens_debugger=not profile)
         shown = reprlib.Repr()

@@ -1,6 +1,6 @@
 """Goes through a dag in this process, and finds what a run would do with each task.
 
-The rules of a run come from `DagRun`, and the data of a task from the code of task processes. A task whose result is
+The rules of a run come from `DagRun`, and each task goes through the pipeline of attempts. A task whose result is
 not known never ends here, so all that waits for it may run.
 
 Invariants:
@@ -10,52 +10,36 @@ Invariants:
 
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from functools import cache, partial
+from functools import cache
 from typing import Any
 
+from meshflow.attempts import pipeline
+from meshflow.client.dry_run_host import DryRunHost, NoRun, makes_rows
 from meshflow.client.planned_remakes import makers_to_run, tasks_in_doubt
 from meshflow.client.step_judge import RUN, Finding, Mode, StepJudge
 from meshflow.core.run.dagrun import DagRun
 from meshflow.core.run.job_builder import JobBuilder
 from meshflow.core.run.retries import finished_entry
-from meshflow.errors import MeshflowError, RequestFailed
-from meshflow.models.signal import Request, Response, TaskSignal
+from meshflow.errors import MeshflowError
+from meshflow.models.signal import TaskSignal
 from meshflow.models.task import BaseTask
-from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import returned_by
 from meshflow.packing.bundles import Bundle
-from meshflow.packing.datasets import dump_inline
 from meshflow.packing.submission import Submission
-from meshflow.pickling import random_streams
-from meshflow.processes.runner.inputs import bind_row, input_of, split_of
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.graph import FILES_SLOT, DagDefinition
-from meshflow.protocol.jobs import InstanceJob, SingleJob, TaskJob
+from meshflow.protocol.jobs import SingleJob
 from meshflow.protocol.messages import Finished
-from meshflow.protocol.records import State, Temporary, Value
+from meshflow.protocol.records import Temporary, Value
 from meshflow.protocol.structs import replace
 from meshflow.store.memory import MemoryStore
-from meshflow.tasks.asked_rows import fits, is_asked, own_rows, values_of, wanted_values
+from meshflow.tasks.asked_rows import fits, own_rows, values_of, wanted_values
 from meshflow.tasks.builtin_step import BuiltinStep
 from meshflow.tasks.foresight import PLACEHOLDER
-from meshflow.tasks.mapping import Mappable
-from meshflow.tasks.output_check import OutputCheck
 from meshflow.tasks.step import Step
-from meshflow.tasks.step_call import CallableStep
 from meshflow.tasks.table_task import TableTask
-from meshflow.tasks.temporary_files import lacking
 from meshflow.views.plan import PlannedTask, Prospect, step_names
 from meshflow.volumes.keys import format_keys
-
-
-class _NoRun:
-    """The other end of the signal of a task that is called here."""
-
-    def send(self, request: Request) -> Response:
-        raise RequestFailed(f"there is no run for the request {request.action!r}")
-
-    def stop_fileno(self) -> None:
-        return None
 
 
 class DagPlanner:
@@ -220,65 +204,63 @@ class DagPlanner:
             return None
 
     def _attempt(self, number: int) -> Finished | None:
-        job, bundle = self._job(number), self._bundle(number)
-        defined_as = job.mapped if isinstance(job, InstanceJob) else job.name
-        random_streams.begin(f"{self._dag}:1/{job.name}")
-        task: BaseTask = bundle.task(defined_as, isinstance(job, InstanceJob))
-        end = Finished(job.attempt, State.COMPLETED, Value(), None, "", 0.0, 0.0)
-        if isinstance(task, Mappable) and isinstance(job, InstanceJob):
-            bind_row(task, job, {})
-        elif isinstance(task, Mappable) and isinstance(job, TaskJob) and task.splits is not None:
-            return self._split(number, task, job, end)
-        is_builtin = isinstance(task, BuiltinStep | TableTask | OutputCheck)
-        if self.rows is not None and not is_builtin:
+        job = self._job(number)
+        host = self._host(number)
+        attempt = pipeline.load(job, host)
+        if self.rows is not None and not (attempt.is_split or makes_rows(attempt.task)):
             return None
-        data = input_of(job, job.name, {})
-        data = task.bind_inputs(data) if isinstance(task, CallableStep) else data
-        is_wanted = is_asked(task, self._definition.spec.directives.only)
-        if isinstance(task, Step) and task.has_files and self._fold.temporaries.absent:
-            self._lacks[number] = partial(lacking, task, data, self.judge.document)
-        if isinstance(task, Step) and task.has_files and not is_builtin:
-            self._findings[number], verdict = self.judge.judge(number, task, data, bundle, is_wanted=is_wanted)
-            if verdict.result is None or (verdict.absent and not is_wanted and self._fold.is_last(number)):
-                return None if is_wanted else replace(end, state=State.SKIPPED)
-            result, limit = task.result_with(data, verdict.result.values, verdict.result.outputs), verdict.result.limit
-            if verdict.absent:
-                self._lacks.setdefault(number, Temporary)
-                end = replace(end, temporary=Temporary(absent=tuple(verdict.absent)))
-        elif not is_wanted:
-            return replace(end, state=State.SKIPPED)
-        elif is_builtin or (self._is_called(number) and not task._is_wait):
-            if number in self._lacks and self._lacks[number]().absent:
-                self._findings[number] = Prospect.RUN, ""
-                return None
-            context = TaskContext(job.name, f"{self._dag}:1", job.workflow, RUN, "")
-            action, _ = task._run_with_callbacks(data, self.judge.document, TaskSignal(_NoRun(), self._dag), context)
-            result, limit = action.data, None if action.limit is None else tuple(action.limit_names or ())
-            if self.rows is not None and isinstance(task, BuiltinStep) and number not in self._searches:
-                self.rows += returned_by(result)
-            if not is_builtin:
-                self._findings[number] = Prospect.RUN, "it has no files; it was called here for the steps after it"
-        else:
-            self._findings[number] = self.judge.without_receipt(number, bundle)
+        try:
+            ended = pipeline.run(attempt, host)
+        finally:
+            self._take_findings(number, attempt.task, host)
+        if ended is pipeline.MUST_RUN:
             return None
-        return replace(end, value=Value(dump_inline(result)), limit=limit)
+        if ended.temporary is not None:
+            self._lacks.setdefault(number, Temporary)
+        assert isinstance(ended.value, bytes)
+        end = Finished(job.attempt, ended.state, Value(ended.value), ended.limit, "", 0.0, 0.0)
+        if not attempt.is_split:
+            return replace(end, temporary=ended.temporary)
+        follows = any(each.count for each in job.inputs)
+        return replace(end, rows=ended.rows, links=ended.links, follows=follows, labels=ended.labels)
 
-    def _split(self, number: int, task: Mappable, job: TaskJob, end: Finished) -> Finished:
-        task._foretells |= bool(self._wanted or self._searches)
-        outcome, split = split_of(task, job, {})
-        if split is not None and split.foresight is not None:
-            self._placeholders |= {(number, at) for at, row in enumerate(split.foresight.rows) if PLACEHOLDER in row}
-        if self._wanted and split is not None and split.foresight is not None:
-            rows = self._foreseen[number] = split.foresight.rows
-            if isinstance(task, TableTask) and task._operation.verb == "join":
-                self._joins.append(number)
-            if not isinstance(task, TableTask):
-                self._unasked_rows[number] = [at for at, row in enumerate(rows) if not fits([row], self._wanted)]
-            if self.rows is not None:
-                self.rows += rows
-        assert isinstance(outcome.value, bytes)
-        end = replace(end, state=outcome.state, value=Value(outcome.value), rows=outcome.rows, links=outcome.links)
-        return replace(end, follows=any(each.count for each in job.inputs), labels=outcome.labels)
+    def _host(self, task: int) -> DryRunHost:
+        return DryRunHost(
+            bundle=self._bundle(task),
+            run=RUN,
+            dag=f"{self._dag}:1",
+            store=self.judge.document,
+            signal=TaskSignal(NoRun(), self._dag),
+            seed="",
+            foretells=bool(self._wanted or self._searches),
+            judge=self.judge,
+            runs_function=not self._mode.is_dry and self._fold.mapped_of(task) in self._before_files,
+            may_lack=bool(self._fold.temporaries.absent),
+        )
+
+    def _take_findings(self, number: int, task: BaseTask, host: DryRunHost) -> None:
+        if host.finding is not None:
+            self._findings[number] = host.finding
+        if host.lacks is not None:
+            self._lacks[number] = host.lacks
+        if host.split is not None and host.split.foresight is not None:
+            self._take_rows(number, task, host.split.foresight.rows)
+        has_rows = isinstance(task, BuiltinStep) and number not in self._searches
+        if self.rows is not None and host.result is not None and has_rows:
+            self.rows += returned_by(host.result)
+
+    def _take_rows(self, number: int, task: BaseTask, rows: list[dict[str, Any]]) -> None:
+        """A map will have these rows."""
+        self._placeholders |= {(number, at) for at, row in enumerate(rows) if PLACEHOLDER in row}
+        if not self._wanted:
+            return
+        self._foreseen[number] = rows
+        if not isinstance(task, TableTask):
+            self._unasked_rows[number] = [at for at, row in enumerate(rows) if not fits([row], self._wanted)]
+        elif task.is_join:
+            self._joins.append(number)
+        if self.rows is not None:
+            self.rows += rows
 
     def collect_rows(self) -> tuple[list[Mapping[str, Any]], bool]:
         """The rows that are known before any step has run, and whether these are all."""
@@ -302,9 +284,6 @@ class DagPlanner:
         named = [task for task in pairs if all(values_of([rows[task]], name) for name in self._wanted)]
         return [rows[task] for task in (*named, *fold.above(named)) if task in rows]
 
-    def _is_called(self, task: int) -> bool:
-        return not self._mode.is_dry and self._fold.mapped_of(task) in self._before_files
-
     def _bundle(self, task: int) -> Bundle:
         digest = self._fold.tasks.shapes[task].payload
         if digest not in self._bundles:
@@ -313,4 +292,4 @@ class DagPlanner:
 
     def _job(self, task: int) -> SingleJob:
         inputs = self._fold.inputs(task, self._fold.tasks.shapes[task].splits, so_far=task == self._early_search)
-        return replace(self._builder.job(Attempt(RUN, task, 1, 1), inputs), persist=True)
+        return replace(self._builder.job(Attempt(RUN, task, 1, 1), inputs), persist=True)  # No node holds its rows.

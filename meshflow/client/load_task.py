@@ -120,8 +120,8 @@ def with_loader(
     profile = replace(profile, software=of_tasks.software if is_flow else _software(profile, of_tasks))
     others = loader.spec.other_profiles
     if isinstance(task, LoadScript):
-        profile = task._with_imports(profile, of_tasks)
-        others = tuple((task._with_imports(profile_of(each), of_tasks).encoded(), codes) for each, codes in others)
+        profile = task.with_imports(profile, of_tasks)
+        others = tuple((task.with_imports(profile_of(each), of_tasks).encoded(), codes) for each, codes in others)
     loader = replace(loader, spec=replace(loader.spec, result="", profile=profile.encoded(), other_profiles=others))
     spec = replace(spec, dags=(*spec.dags, LOADER), dag_queues=(*spec.dag_queues, spec.dag_queues[0]), loader=LOADER)
     return replace(
@@ -316,7 +316,7 @@ class LoadScript(LoadTask):
         saved = self._variables.items()
         return {name: text for name, text in saved if text is not None and text != self._environment.get(name)}
 
-    def _with_imports(self, profile: Profile, of_tasks: Profile) -> Profile:
+    def with_imports(self, profile: Profile, of_tasks: Profile) -> Profile:
         """The profile with which a fork server imports the script's packages in advance. A package may read variables
         when it is imported. So if the script computes a variable, each run must make the later imports itself."""
         if of_tasks.kind and profiling.sets_only_constants(self._path, self._snapshot, of_tasks):

@@ -3,11 +3,14 @@
 Outputs that are gone may be adopted as *stand-ins*. If a step turns out to need one, its maker is not adopted.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import cache, cached_property, partial
 from typing import NamedTuple
 
+from meshflow.attempts.attempt import TaskAttempt
+from meshflow.attempts.receipts import candidate_of, receipt_of
+from meshflow.attempts.reuse import Conditions, Miss, validate
 from meshflow.core.run.dagrun import DagRun
 from meshflow.dependencies.check import own_view, stream_named
 from meshflow.dependencies.paths import CodeVersion
@@ -25,7 +28,8 @@ from meshflow.protocol.requests import GetField
 from meshflow.store.memory import MemoryStore
 from meshflow.tasks import adoption
 from meshflow.tasks.step import Step
-from meshflow.tasks.step_receipt import Result, StepReceipt, Verdict
+from meshflow.tasks.step_receipt import DAMAGED, Result, StepReceipt
+from meshflow.tasks.temporary_files import lasting_outputs
 from meshflow.views.plan import Prospect
 from meshflow.volumes.keys import RESERVED, format_keys
 from meshflow.volumes.patterns import Pattern
@@ -47,6 +51,17 @@ class Mode(NamedTuple):
     adopts: bool = False
     is_dry: bool = True
     remake: bool = False
+
+
+class Judgement(NamedTuple):
+    """What a run would do with a step."""
+
+    prospect: Prospect
+    why: str
+    result: Result | None = None
+    """None: it is not known."""
+    absent: Sequence[str] = ()
+    """The declared outputs that are not there, and need not be."""
 
 
 class StepJudge:
@@ -84,72 +99,75 @@ class StepJudge:
             return Prospect.MAY_RUN, "only the cache of a mesh can have its result"
         return Prospect.RUN, "it does not have cache=True"
 
-    def judge(
-        self, number: int, step: Step, data: MultiTaskData, bundle: Bundle, *, is_wanted: bool
-    ) -> tuple[Finding, Verdict]:
+    def judge(self, attempt: TaskAttempt, step: Step, data: MultiTaskData, *, is_wanted: bool) -> Judgement:
         """`is_wanted`: `only` asks for the step.
 
         Raises: as `StepReceipt`.
         """
-        mode = self._mode
-        name = self._fold.tasks.names[self._fold.mapped_of(number)]
-        parts = bundle.receipt_parts(name)
+        has_receipts = attempt.bundle.receipt_parts(attempt.defined_as) is not None
         try:
-            if step.volume is None or (parts is None and not mode.adopts):
+            if step.volume is None or not (has_receipts or self._mode.adopts):
                 if step.volume is not None:
                     step.files(data, self.document)
-                return self.without_receipt(number, bundle), Verdict()
-            access = Access.READ if mode.is_dry else Access.FULL
-            receipt = StepReceipt(step, parts or {}, data, self.document, bundle.script_folder, access)
+                return Judgement(*self.without_receipt(attempt.job.attempt.task, attempt.bundle))
+            receipt = receipt_of(attempt, data, Access.READ if self._mode.is_dry else Access.FULL)
         except MeshflowError:
             if is_wanted:
                 raise
-            return (Prospect.LEFT_OUT, ""), Verdict()
-        stream = stream_named(random_streams.identity())
-        view = self._view._replace(stream=stream, is_traced=step.is_traced(self._directives))
-        verdict = Verdict("it does not have cache=True") if parts is None else receipt.check(view)
-        verdict = (
-            Verdict(_ASKED) if is_wanted and name in self._directives.again else self._with_versions(number, verdict)
-        )
-        if verdict.receipt is None and mode.adopts and is_wanted:
-            return self._adopt(number, step, data, receipt, verdict.reason, writes=parts is not None)
-        if verdict.receipt is None:
-            return (Prospect.RUN, verdict.reason), verdict
-        if verdict.result is None:
-            return (Prospect.MAY_RUN, "only the cache of a mesh can have the value that it returns"), verdict
-        if not verdict.absent:
-            self._intact.add(self._fold.mapped_of(number))
-        replaced = format_keys([each.key for each in verdict.replaced], 3)
-        return (Prospect.KEPT, replaced and f"an earlier version is put back: {replaced}"), verdict
+            return Judgement(Prospect.LEFT_OUT, "")
+        if is_wanted and attempt.is_requested:
+            judgement = Judgement(Prospect.RUN, _ASKED)
+        elif has_receipts:
+            judgement = self._by_receipt(attempt, receipt)
+        else:
+            judgement = Judgement(Prospect.RUN, "it does not have cache=True")
+        if judgement.prospect is Prospect.RUN and self._mode.adopts and is_wanted:
+            return self._adopt(attempt, step, data, receipt, judgement.why, writes=has_receipts)
+        return judgement
 
-    def _with_versions(self, number: int, verdict: Verdict) -> Verdict:
-        profile = profile_of(self._fold.spec.profile_for(self._fold.tasks.shapes[number].payload))
-        versions = () if verdict.receipt is None or profile.environment else verdict.receipt.versions
-        others = [*self._versions.differences(versions).values()]
-        if others and self._mode.remake:
-            return Verdict(f"it was made with {' and '.join(others)}")
-        self.other_versions += others
-        return verdict
+    def _by_receipt(self, attempt: TaskAttempt, receipt: StepReceipt) -> Judgement:
+        found = receipt.find()
+        if found is None:
+            return Judgement(Prospect.RUN, "it has no receipt")
+        view = self._view._replace(stream=stream_named(random_streams.identity()), is_traced=attempt.is_traced)
+        versions = None if profile_of(attempt.job.profile).environment else self._versions
+        candidate = candidate_of(receipt, found, view)
+        try:
+            verdict = validate(candidate, Conditions(view, versions, self._mode.remake))
+        except Exception:  # A run would ignore it too.
+            return Judgement(Prospect.RUN, DAMAGED)
+        if isinstance(verdict, Miss):
+            return Judgement(Prospect.RUN, verdict.text)
+
+        self.other_versions += verdict.other_versions
+        if found.result is None:
+            return Judgement(Prospect.MAY_RUN, "only the cache of a mesh can have the value that it returns")
+        if not found.absent:
+            self._intact.add(self._fold.mapped_of(attempt.job.attempt.task))
+        replaced = format_keys([each.key for each in found.replaced], 3)
+        why = f"an earlier version is put back: {replaced}" if replaced else ""
+        return Judgement(Prospect.KEPT, why, found.result, found.absent)
 
     def _adopt(
-        self, number: int, step: Step, data: MultiTaskData, receipt: StepReceipt, reason: str, *, writes: bool
-    ) -> tuple[Finding, Verdict]:
+        self, attempt: TaskAttempt, step: Step, data: MultiTaskData, receipt: StepReceipt, reason: str, *, writes: bool
+    ) -> Judgement:
+        number = attempt.job.attempt.task
         values = adoption.assumed_values(step)
-        if step.is_traced(self._directives):
-            return (Prospect.RUN, "it cannot be adopted, because it must be traced"), Verdict()
+        if attempt.is_traced:
+            return Judgement(Prospect.RUN, "it cannot be adopted, because it must be traced")
         if values is None or not receipt.has_named_outputs:
             why = "its outputs have no names" if values is not None else "its result is more than its files"
-            return (Prospect.RUN, f"it cannot be adopted, because {why}"), Verdict()
+            return Judgement(Prospect.RUN, f"it cannot be adopted, because {why}")
         outputs, missing, remark = receipt.existing_outputs()
-        is_unmarked = not {*missing} <= {*step._temporary_names}
+        is_unmarked = not {*missing} <= receipt.temporary
         is_intermediate = (
-            not any(outputs.values()) and step._bound and self._fold.mapped_of(number) in self._inner_steps
+            not any(outputs.values()) and receipt.is_called and self._fold.mapped_of(number) in self._inner_steps
         )
         if missing and (not writes or (is_unmarked and not is_intermediate)):
-            return (Prospect.RUN, f"missing: {format_keys(missing, 3)}"), Verdict()
+            return Judgement(Prospect.RUN, f"missing: {format_keys(missing, 3)}")
         result = Result(values, None, outputs | {name: receipt.stand_in(name) for name in missing})
         if not writes:
-            return (Prospect.RUN, reason), Verdict(result=result)
+            return Judgement(Prospect.RUN, reason, result=result)
         sources = {each for key in receipt.inputs for each in self._sources.get(key, (key,))}
         self._sources.update({result.outputs[name][0].key: sources for name in missing})
         if is_unmarked:
@@ -162,7 +180,7 @@ class StepJudge:
         doubt = reason if receipt.latest is not None else receipt.age_warning(outputs, sources)
         gone = f"without {format_keys(missing, 3)}, which is made if a later step needs it" if missing else ""
         remarks = filter(None, (doubt and f"although {doubt}", remark, gone))
-        return (Prospect.ADOPTED, "; ".join(remarks)), Verdict(result=result, absent=missing)
+        return Judgement(Prospect.ADOPTED, "; ".join(remarks), result=result, absent=missing)
 
     def _save(self, step: Step, data: MultiTaskData, receipt: StepReceipt, result: Result) -> None:
         if not self._mode.is_dry:
@@ -190,7 +208,7 @@ class StepJudge:
 
     def gone_outputs(self, step: Step) -> list[str]:
         """For a step whose rows are not known: the missing files with receipts that fit its outputs."""
-        patterns = [Pattern(name.text) for name in step._outputs if name.text not in step._temporary]
+        patterns = [*map(Pattern, lasting_outputs(step))]
         if step.volume is None or not patterns:
             return []
         if step.volume.url not in self._gone:

@@ -108,7 +108,7 @@ class ContainerTask(CommandStep):
         self._runtime = runtime
 
     def _set_limits(self) -> None:
-        if self.is_traced(NO_DIRECTIVES):
+        if self._is_traced(NO_DIRECTIVES):
             raise UsageError(f"task {self.name!r} runs in a container, which cannot be traced; give it trace=False")
         cpus = self._given.get("cpus")
         self._memory_bytes = amounts_of(self.job_needs).get(MEMORY)

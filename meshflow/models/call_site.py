@@ -12,7 +12,15 @@ from meshflow.interpreter import user_code
 from meshflow.interpreter.outline import Outline
 
 _OWN_MODULES = ("meshflow.models.", "meshflow.tasks.", "contextlib")
-_RUNTIME = ("meshflow.models.", "meshflow.tasks.", "meshflow.processes.", "asyncio.", "concurrent.", "threading")
+_RUNTIME = (
+    "meshflow.models.",
+    "meshflow.tasks.",
+    "meshflow.attempts.",
+    "meshflow.processes.",
+    "asyncio.",
+    "concurrent.",
+    "threading",
+)
 _PLAIN = (ast.Name, ast.Attribute, ast.Subscript, ast.Constant, ast.Dict, ast.Set, ast.Tuple, ast.List, ast.Load)
 """The parts of an expression that can be evaluated a second time."""
 

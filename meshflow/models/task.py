@@ -453,15 +453,11 @@ class BaseTask:
         if trace is not None:
             self._trace = Tracing(trace)
 
-    def is_traced(self, directives: Directives) -> bool:
+    def _is_traced(self, directives: Directives) -> bool:
         """Whether its programs run under `strace`."""
         return directives.is_traced if self._trace is None else self._trace.value
 
-    def bound_arguments(self) -> list[object]:
-        """The containers in which it holds its arguments."""
-        return [getattr(self, name, None) for name in ("_arguments", "_keywords", "_row")]
-
-    def receive_wait(self, wait: ValueWait) -> None:
+    def _receive_wait(self, wait: ValueWait) -> None:
         """For `wait_for`: take the ended wait of the job."""
 
     def _check_for_mistakes(self) -> None:

@@ -356,3 +356,8 @@ def _code_cells(notebook: Path) -> list[tuple[str, object]] | None:
 
 def _output_name(notebook: str) -> str:
     return f"{notebook.removesuffix('.ipynb')}.out.ipynb".replace("$", "$$")
+
+
+def workspace_of(task: NotebookTask) -> str:
+    """The folder in which a notebook without declared files runs."""
+    return os.path.abspath(task._workspace or ".")

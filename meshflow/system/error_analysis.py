@@ -16,6 +16,8 @@ from meshflow.passwords import hide_passwords
 from meshflow.protocol.outcomes import MAX_LINE_CHARS, Cause, ErrorInfo, ErrorKind, Outcome
 from meshflow.protocol.structs import replace
 
+_MAX_MESSAGE_CHARS = 1024
+
 _HOST_ERRNOS = (
     *(errno.ENOENT, errno.EACCES, errno.EPERM, errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EIO, errno.ESTALE),
     *(errno.ENOTCONN, errno.ENETDOWN, errno.ENETUNREACH, errno.EHOSTDOWN, errno.EHOSTUNREACH, errno.ENOEXEC),
@@ -157,3 +159,14 @@ def _last_lines(output: str) -> list[str]:
 def _printable(text: str) -> str:
     line = " ".join(hide_passwords(text[:OUTPUT_BYTES]).split())
     return line.encode(errors="backslashreplace").decode()[:MAX_LINE_CHARS]
+
+
+def format_message(exc: BaseException) -> str:
+    """The message of an exception, shortened and without passwords."""
+    try:
+        text, half = hide_passwords(str(exc)), _MAX_MESSAGE_CHARS // 2
+        text = text if len(text) <= _MAX_MESSAGE_CHARS else f"{text[:half]} ... {text[5 - half :]}"
+        notes = getattr(exc, "__notes__", ()) if isinstance(exc, MeshflowError) else ()  # These have no traceback.
+        return "; ".join([text, *(hide_passwords(note)[:_MAX_MESSAGE_CHARS] for note in notes[:3])])
+    except Exception as broken:  # The user's __str__ may raise anything.
+        return f"(its text cannot be shown: {type(broken).__name__})"

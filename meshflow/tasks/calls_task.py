@@ -14,6 +14,7 @@ from meshflow.dependencies.observer import observer
 from meshflow.errors import UsageError
 from meshflow.models import job_needs, task_notes
 from meshflow.models.action import Action
+from meshflow.models.coroutines import completed
 from meshflow.models.dag import Dag
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.option_table import read_options
@@ -21,7 +22,8 @@ from meshflow.models.signal import TaskSignal
 from meshflow.models.task import BaseTask
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import MultiTaskData
-from meshflow.packing.calls import dump_arguments, flat_results, pack_flat
+from meshflow.packing.calls import dump_arguments, flat_results, pack_flat, unpack_flat
+from meshflow.pickling import buffers
 from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.protocol.limits import limit_of
 from meshflow.protocol.resources import period_of
@@ -84,6 +86,15 @@ class CallsTask(BaseTask):
         if note and self.cache:
             observer.add(Dependency(Kind.UNKNOWN, "one of its calls has raised an error"))
         return Action.of(results)
+
+    def call_plainly(self, place: int | None) -> Any:
+        """The result of one call, or with None those of all. In `run`, their errors would be results."""
+        calls = unpack_flat(self._calls)
+        chosen = map(buffers.load, calls if place is None else [calls[place]])
+        results = [
+            completed(self._function(*arguments, **(keywords or {})), is_call=True) for arguments, keywords in chosen
+        ]
+        return results if place is None else results[0]
 
     @property
     def _settle_s(self) -> float:

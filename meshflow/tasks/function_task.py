@@ -397,3 +397,11 @@ def task(function: Any = None, /, *, name: str | None = None, **options: Unpack[
     if function is not None:
         return TaskFunction(function, name, **options)
     return lambda decorated: TaskFunction(decorated, name, **options)
+
+
+def replace_function(task: BaseTask, find_other: Callable[[object], object | None]) -> bool:
+    """Let a task call what `find_other` returns for its function. Returns whether there was such a replacement."""
+    other = find_other(vars(task).get("_function"))
+    if other is not None:
+        vars(task)["_function"] = other
+    return other is not None

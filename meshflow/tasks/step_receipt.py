@@ -1,4 +1,4 @@
-"""Decides by its receipt whether a step with files must run, and writes the receipt when it has run.
+"""Finds and writes the receipt of a step with files. `attempts/reuse.py` decides whether it holds.
 
 The latest receipt for some outputs is found by their names, so it can tell what has changed. The one that it replaces
 stays under its key, as the replaced files stay under their checksums.
@@ -19,7 +19,7 @@ from functools import lru_cache
 from pathlib import PurePath
 from typing import Any, NamedTuple
 
-from meshflow.dependencies.check import View, first_change
+from meshflow.dependencies.check import View
 from meshflow.dependencies.states import status_of
 from meshflow.fingerprints.digest import digest_of
 from meshflow.fingerprints.reach import reaching
@@ -46,7 +46,7 @@ _SCALARS = (str, int, float, bool, type(None))
 _DIGITS = 24
 _UNSEEN = "0" * 32
 """The beginning of the checksum of an output that was gone when its step was adopted."""
-_NO_RECEIPT = "it has no receipt"
+DAMAGED = "its receipt is damaged"
 
 _UNNEEDED = (Kind.INPUT, Kind.INPUTS, Kind.SAVED)
 """A receipt has these as its files."""
@@ -60,17 +60,18 @@ class Result(NamedTuple):
     outputs: Outputs
 
 
-class Verdict(NamedTuple):
-    """Either why a step must run, or its receipt."""
+class FoundReceipt(NamedTuple):
+    """A receipt, and what the volume has of its outputs."""
 
-    reason: str = ""
-    receipt: Receipt | None = None
+    receipt: Receipt
     result: Result | None = None
     """None: only the cache of a mesh can have it."""
     replaced: Sequence[FileRef] = ()
     """The outputs that must be put back."""
     absent: Sequence[str] = ()
     """The declared names of those that are not there, and need not be."""
+    damage: str = ""
+    """What is gone, for people."""
 
 
 class StepReceipt:
@@ -97,7 +98,9 @@ class StepReceipt:
         if step._bound is not None and access is Access.FULL and self.storage.home_folder is not None:
             step._bound.storage = self.storage
         self._log, self._optional = files.log, step._optional_keys(files)
-        self._temporary, self._is_called = {*step._temporary_names}, step._bound is not None
+        self.temporary = {*step._temporary_names}
+        self.is_called = step._bound is not None
+        """Whether a workflow function has called the step."""
         self._owned = step._owned_trees(files)
         self._stays_in_folder = not step._has_callbacks
         self.has_named_outputs = bool(self._outputs) and ALL not in self._outputs
@@ -114,7 +117,8 @@ class StepReceipt:
         self._declared_scripts = staging.declared_scripts
         self._reach = step._command_reach()
         self._whole = Receipt({**parts, **own}, inputs, places=places)
-        self._now = self._narrowed(self._whole)
+        self.now = self._narrowed(self._whole)
+        """The key of the step."""
         self.latest = self._stored and self._narrowed(self._stored)
         """The last receipt for its outputs; None: there is none."""
 
@@ -122,36 +126,39 @@ class StepReceipt:
     def keys(self) -> tuple[str, str]:
         """A digest of the command, the values and the inputs; and the one that earlier versions have made."""
         if self._stored is None or self.latest is None:
-            return self._now.key, self._whole.key
-        if self._is_latest(self._now):
-            return self._now.key, self._stored.key
+            return self.now.key, self._whole.key
+        if self._is_latest(self.now):
+            return self.now.key, self._stored.key
         caches = {key: file for key, file in self._stored.inputs.items() if key not in self.latest.inputs}
-        return self._now.key, self._whole._replace(inputs={**caches, **self._now.inputs}).key
+        return self.now.key, self._whole._replace(inputs={**caches, **self.now.inputs}).key
 
     @property
     def inputs(self) -> Iterable[str]:
         """The keys of its input files."""
-        return self._now.inputs
+        return self.now.inputs
 
     @property
     def is_new(self) -> bool:
         """Whether its outputs have no receipt. Then none was replaced either."""
         return self.latest is None and self.has_named_outputs
 
-    def check(self, view: View) -> Verdict:
-        """Whether the step must run.
+    def find(self) -> FoundReceipt | None:
+        """The receipt for its key, or else the latest one, which tells what has changed.
 
         Raises:
             WorkflowError: an output cannot be looked at.
         """
-        receipt, now = self.latest, self._now
         if self.is_new:
-            return Verdict(_NO_RECEIPT)
-        reason = _NO_RECEIPT if receipt is None else receipt.difference(now)
-        if reason:
-            receipt = self._read_by_key()
-        if receipt is None:
-            return Verdict(reason)
+            return None
+        if self.latest is not None and not self.latest.difference(self.now):
+            return self._with_outputs(self.latest, is_replaced=False)
+        receipt = self._read_by_key()
+        found = None if receipt is None else self._with_outputs(receipt, is_replaced=True)
+        if found is not None and not found.damage:
+            return found
+        return None if self.latest is None else FoundReceipt(self.latest, damage="its outputs are of another key")
+
+    def _with_outputs(self, receipt: Receipt, *, is_replaced: bool) -> FoundReceipt:
         outputs, replaced, absent = {}, [], dict[str, None]()
         for key, file in receipt.outputs.items():
             state = self.storage.state(key, file.state)
@@ -162,61 +169,65 @@ class StepReceipt:
             elif state is None and (names := self._dispensable(key, file)):
                 outputs[key] = file
                 absent.update(dict.fromkeys(names))
-            elif (reason or state is not None) and self.storage.has_version(file.state.sha256):
+            elif (is_replaced or state is not None) and self.storage.has_version(file.state.sha256):
                 outputs[key] = file
                 replaced.append(self._ref(key, file))
             else:
-                return Verdict(reason or f"its output {key} {'is gone' if state is None else 'has changed'}")
+                return FoundReceipt(receipt, damage=f"its output {key} {'is gone' if state is None else 'has changed'}")
         log = receipt.log
         if self._log is not None and self._log in log:
             state = self.storage.state(self._log, (file := log[self._log]).state)
             is_same = state is not None and state.sha256 == file.state.sha256
-            if not is_same and (reason or state is not None) and self.storage.has_version(file.state.sha256):
+            if not is_same and (is_replaced or state is not None) and self.storage.has_version(file.state.sha256):
                 replaced.append(self._ref(self._log, file))
             elif state is not None:
                 log = {self._log: file._replace(state=state)}
-        receipt = receipt._replace(inputs=now.inputs, outputs=outputs, log=log)
-        if run_folders.active and self.storage.is_served:
-            view = run_folders.active.view(view, self.storage.home_folder, self._moved(receipt))
+        receipt = receipt._replace(inputs=self.now.inputs, outputs=outputs, log=log)
         try:
-            if changed := (self._scripts.first_change if self._scripts else first_change)(self._moved(receipt), view):
-                return Verdict(changed)
-            return Verdict("", receipt, self._result(receipt), replaced, [*absent])
+            return FoundReceipt(receipt, self._result(receipt), replaced, [*absent])
         except Exception:  # Invariant 3.
-            return Verdict("its receipt is damaged")
+            return FoundReceipt(receipt, damage=DAMAGED)
+
+    def to_check(self, receipt: Receipt, view: View) -> tuple[list[Dependency], View]:
+        """What a receipt depends on besides its key, and how to look at it."""
+        used = [*self._moved(receipt)]
+        if run_folders.active and self.storage.is_served:
+            view = run_folders.active.view(view, self.storage.home_folder, used)
+        if self._scripts:
+            used, view = self._scripts.as_submitted(used, view)
+        return [*used, *receipt.versions], view
 
     def _dispensable(self, key: str, file: File) -> list[str]:
         """The declared names of an output that is temporary, or was never seen."""
-        allowed = self._outputs if file.state.sha256.startswith(_UNSEEN) else self._temporary
-        return [name for name in covering(key) if name in allowed and self._is_called]
+        allowed = self._outputs if file.state.sha256.startswith(_UNSEEN) else self.temporary
+        return [name for name in covering(key) if name in allowed and self.is_called]
 
     def stand_in(self, name: str) -> tuple[FileRef, ...]:
         """What stands for a declared output that is gone, when its step is adopted."""
         key = f"{name}absent" if is_tree(name) else name
-        digest = hashlib.sha256(ascii((self._now.key, key)).encode()).hexdigest()
+        digest = hashlib.sha256(ascii((self.now.key, key)).encode()).hexdigest()
         return (self._ref(key, File(FileState(0, _UNSEEN + digest[len(_UNSEEN) :]))),)
 
-    def is_current(self, verdict: Verdict) -> bool:
+    def is_current(self, found: FoundReceipt) -> bool:
         """Whether `use` has nothing to do."""
-        return not verdict.replaced and verdict.receipt == self.latest and not self._lacks_key()
+        return not found.replaced and found.receipt == self.latest and not self._lacks_key()
 
-    def use(self, verdict: Verdict) -> bool:
+    def use(self, found: FoundReceipt) -> bool:
         """Put replaced outputs back, and spare the next run the reading of files that were only touched. False: an
         output no longer exists.
 
         Raises:
             VolumeFailed: an output cannot be put back.
         """
-        assert verdict.receipt is not None
-        if not all(map(self.storage.restore, verdict.replaced)):
+        if not all(map(self.storage.restore, found.replaced)):
             return False
-        if self._owned and not self._is_latest(verdict.receipt):
+        if self._owned and not self._is_latest(found.receipt):
             for tree, others in self._owned.items():
-                self.storage.remove_others(tree, [*verdict.receipt.outputs, *others])
-        is_outdated = verdict.receipt != self.latest and (self._outputs or self._is_latest(verdict.receipt))
+                self.storage.remove_others(tree, [*found.receipt.outputs, *others])
+        is_outdated = found.receipt != self.latest and (self._outputs or self._is_latest(found.receipt))
         if is_outdated or self._lacks_key():
             with suppress(VolumeFailed):
-                self._write(verdict.receipt)
+                self._write(found.receipt)
         return True
 
     def dependencies(self, receipt: Receipt) -> list[Dependency]:
@@ -253,8 +264,8 @@ class StepReceipt:
             plain = to_plain((dict(result.values), result.limit), self._volume) if is_whole else None
         declared = {name: [ref.key for ref in each] for name, each in result.outputs.items()}
         log = {self._log: File(state)} if self._log and (state := self.storage.state(self._log)) else {}
-        made = outputs, declared, tuple(others), self._now.places, plain, origin, log, tuple(versions)
-        self._write(Receipt(self._now.parts, self._now.inputs, *made))
+        made = outputs, declared, tuple(others), self.now.places, plain, origin, log, tuple(versions)
+        self._write(Receipt(self.now.parts, self.now.inputs, *made))
         return plain is not None
 
     def existing_outputs(self) -> tuple[Outputs, list[str], str]:
@@ -295,7 +306,7 @@ class StepReceipt:
         edited = {}
         for key, file in ({} if self.latest is None else self.latest.outputs).items():
             state = self.storage.state(key, file.state)
-            if state is not None and state.sha256 != file.state.sha256 and key not in self._now.inputs:
+            if state is not None and state.sha256 != file.state.sha256 and key not in self.now.inputs:
                 edited[key] = state.sha256
         return edited
 
@@ -323,7 +334,7 @@ class StepReceipt:
         for key in dict.fromkeys(self.keys):
             stored = self._read(key)
             receipt = stored and self._narrowed(stored)
-            if receipt is not None and not receipt.difference(self._now):
+            if receipt is not None and not receipt.difference(self.now):
                 return receipt
         return None
 
@@ -336,9 +347,9 @@ class StepReceipt:
 
     def _lacks_key(self) -> bool:
         """Whether it must be under its key, but is only under its former one."""
-        if self.has_named_outputs or self._now.parts == self._whole.parts:
+        if self.has_named_outputs or self.now.parts == self._whole.parts:
             return False
-        return self._read(self._now.key) is None
+        return self._read(self.now.key) is None
 
     def _is_latest(self, receipt: Receipt) -> bool:
         return self.latest is not None and not self.latest.difference(receipt)
@@ -355,6 +366,8 @@ class StepReceipt:
         return FileRef(self._volume, key, type_of_name(key), file.state.size, file.state.sha256, file.mode)
 
     def _result(self, receipt: Receipt) -> Result | None:
+        if len(receipt.places) != len(self._places):
+            raise ValueError("it has other folders")
         if self.has_named_outputs and receipt.declared.keys() != {*self._outputs}:
             raise ValueError("it has other outputs")
         if receipt.result is None:
@@ -369,10 +382,10 @@ class StepReceipt:
     def _moved(self, receipt: Receipt) -> Iterator[Dependency]:
         """Its dependencies at the current place of the project. If this is a copy, the step may still reach the files
         of the original, as through `PATH`, so both count."""
-        if receipt.places == self._now.places:
+        if receipt.places == self.now.places:
             yield from receipt.dependencies
             return
-        moves = [(old, new) for old, new in zip(receipt.places, self._now.places, strict=True) if old and new]
+        moves = [(old, new) for old, new in zip(receipt.places, self.now.places, strict=True) if old and new]
         moves.sort(key=lambda move: -len(move[0]))
         for each in receipt.dependencies:
             old, new = next((move for move in moves if f"{each.name}/".startswith(f"{move[0]}/")), ("", ""))

@@ -65,14 +65,14 @@ class StepScripts(NamedTuple):
         key = used.name.removeprefix(f"{self.project}/")
         return used._replace(name=f"{self.root}/{key}") if used.kind is Kind.READ and key in self.keys else used
 
-    def first_change(self, dependencies: Iterable[Dependency], view: check.View) -> str:
-        """As `check.first_change`. The reason names a script by its path on the submitting host."""
+    def as_submitted(self, dependencies: Iterable[Dependency], view: check.View) -> tuple[list[Dependency], check.View]:
+        """For `check.first_change`, so that its reason names a script by its path on the submitting host."""
         paths = {f"{self.root}/{key}": f"{self.project}/{key}" for key in self.keys}
         named = (
             each._replace(name=paths.get(each.name, each.name)) if each.kind is Kind.READ else each
             for each in dependencies
         )
-        return check.first_change(named, view._replace(files=lambda each: view.files(self.in_snapshot(each))))
+        return [*named], view._replace(files=lambda each: view.files(self.in_snapshot(each)))
 
     def compare(self, key: str, storage: Storage, name: str) -> None:
         """Tell the user if the volume has another version of a script under this name."""

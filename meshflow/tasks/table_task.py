@@ -70,6 +70,11 @@ class TableTask(CallableStep):
     def _join(self, arguments: Any, keywords: Any) -> tuple[Rows, dict[str, Any]]:
         return join_rows(self.name, ()), {}
 
+    @property
+    def is_join(self) -> bool:
+        """Whether it makes pairs from the rows of two tables."""
+        return self._operation.verb == "join"
+
     def run(
         self, data: MultiTaskData, store: DataStoreDocument, signal: TaskSignal, context: TaskContext, **kwargs: object
     ) -> Action:

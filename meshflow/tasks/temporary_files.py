@@ -43,6 +43,11 @@ def made_by(step: CallableStep, absent: Collection[str] = ()) -> Temporary:
     return Temporary(names, tuple(absent), digest_of((contents, step._bound.results)))
 
 
+def lasting_outputs(step: "Step") -> list[str]:
+    """The declared outputs that are not temporary, with their placeholders."""
+    return [name.text for name in step._outputs if name.text not in step._temporary]
+
+
 def lacking(step: "Step", data: MultiTaskData, store: DataStoreDocument) -> Temporary:
     """The answer of a probe: the inputs from earlier steps that are not on their volumes."""
     from meshflow.volumes.storage import Access, Storage  # Submissions do not need it.

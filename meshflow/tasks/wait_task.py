@@ -37,8 +37,7 @@ class WaitTask(BaseTask):
         """A value that no task uses is a result of the run."""
         return True
 
-    def receive_wait(self, wait: ValueWait) -> None:
-        """Take the ended wait of the job."""
+    def _receive_wait(self, wait: ValueWait) -> None:
         self._ended_wait = wait
 
     def run(

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from meshflow.client.retry import infer_origin
+from meshflow.client.reloading import infer_origin
 from meshflow.models.workflow import Workflow
 from meshflow.packing.submission import Submission, pack
 from meshflow.protocol.graph import Submitted

@@ -125,7 +125,5 @@ def _run_again(dag: RecordedDag, task: RecordedTask) -> _Result:
 
 def _result_of(task: RecordedTask, caller: Caller) -> _Result:
     with replaying(task, caller) as replay:
-        if not replay.is_split:
-            return _Result(replay.run()[1], [])
-        value, rows = replay.split()
-        return _Result(value, [pickler.dumps(row, max_bytes=sys.maxsize) for row in rows])
+        value = replay.run()
+        return _Result(value, [pickler.dumps(row, max_bytes=sys.maxsize) for row in replay.rows])

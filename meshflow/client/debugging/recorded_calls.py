@@ -2,19 +2,18 @@
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from functools import partial
 from typing import NamedTuple, cast
 
+from meshflow.attempts.attempt import TaskAttempt
 from meshflow.errors import RequestFailed, UsageError
 from meshflow.models import calling
-from meshflow.models.task import BaseTask
-from meshflow.packing.bundles import Bundle
 from meshflow.pickling import run_data
 from meshflow.processes.runner.node_link import TaskClient
 from meshflow.processes.runner.task_caller import CallsRefused, TaskCaller
 from meshflow.protocol import wire
 from meshflow.protocol.earlier_calls import EarlierCall, EarlierCalls
 from meshflow.protocol.graph import OF_LISTS, DagSpec
-from meshflow.protocol.jobs import SingleJob
 from meshflow.protocol.requests import Request
 from meshflow.protocol.structs import replace
 from meshflow.protocol.task_calls import CallEnd, CallEnds, CallRequest, CallStarted, ReadEnds, StartCall
@@ -71,19 +70,15 @@ class RecordedOwner:
         """Nothing is stored."""
 
     @contextmanager
-    def answering(self, task: BaseTask, job: SingleJob, bundle: Bundle, fetch: run_data.Fetch) -> Iterator[None]:
+    def answering(self, attempt: TaskAttempt, fetch: run_data.Fetch) -> Iterator[None]:
         """Within the block, the task may call tasks.
 
         Raises:
             UsageError: it needs a result that the run does not have.
         """
-
-        def make_caller() -> TaskCaller:
-            caller = TaskCaller(cast(TaskClient, self), task, job, bundle)
-            caller._may_forward = False
-            return caller
-
-        calling.make_caller, run_data.fetch_for_task = make_caller if task._may_call else None, fetch
+        make_caller = partial(TaskCaller, cast(TaskClient, self), attempt, may_forward=False)
+        calling.make_caller = make_caller if attempt.may_call else None
+        run_data.fetch_for_task = fetch
         try:
             yield
         except CallsRefused as refusal:

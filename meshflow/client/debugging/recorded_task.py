@@ -8,11 +8,11 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, NamedTuple, cast
+from typing import Any, NamedTuple
 
 from meshflow.client.debugging.edited_classes import dump_classes
 from meshflow.client.debugging.recorded_calls import RecordedCall, lists_of
-from meshflow.client.retry import current_submission
+from meshflow.client.reloading import current_submission
 from meshflow.core.reasons import failed_tasks, failures
 from meshflow.core.retry.changes import ARGUMENT, CodeChange, align_fingerprints, code_changes
 from meshflow.core.run.call_results import describe_end
@@ -48,9 +48,6 @@ from meshflow.system.memory_file import MemoryFile
 from meshflow.tasks.calls_task import calls_of
 from meshflow.views.references import Ambiguous, NotFound, check_task
 from meshflow.views.run import DagView, RunView
-
-if TYPE_CHECKING:
-    from meshflow.client.client import Client
 
 Tell = Callable[[str], None]
 """Shows a sentence to the user."""
@@ -213,7 +210,7 @@ class RecordedDag:
     def __init__(self, run: RunHandle, view: DagView, tell: Tell) -> None:
         """Raises NotFound: its code has been removed."""
         self.run, self.view, self._tell = run, view, tell
-        self._client = cast("Client", run.session)
+        self._client = run.session
         stored = self._client.ask(GetBlob(run.id, f"dag/{view.dag}"))
         if not isinstance(stored, bytes):
             raise NotFound(f"the code of run {run.id} has been removed; submit the workflow again")
@@ -309,7 +306,8 @@ class RecordedDag:
     def _job(self, fold: _Fold, place: int, inputs: tuple[Input, ...]) -> SingleJob:
         record = None if fold.has_parents(place) else self._client.ask(LoadRun(self.view.run))
         builder = JobBuilder(fold, self.run.record.workflow, record.data if isinstance(record, RunRecord) else None)
-        return builder.job(Attempt(self.view.run, place, 1, 1), inputs)
+        job = builder.job(Attempt(self.view.run, place, 1, 1), inputs)
+        return replace(job, directives=replace(job.directives, only=()))  # The user has named this task.
 
     def _attempt_name(self, fold: _Fold, place: int) -> str:
         """A task that a retry has kept has run in an earlier run."""

@@ -1,4 +1,4 @@
-"""Runs a recorded task in this process, in the way of `processes/runner/runner.py`, but without cache and receipts.
+"""Runs a recorded task in this process, through the pipeline of attempts with a `DebugHost`.
 
 Invariants:
 1. The task gets stand-ins for all through which MeshFlow would write (`stand_ins.py`, `volumes/diversion.py`).
@@ -14,18 +14,18 @@ import shutil
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
+from functools import partial
 from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
-from meshflow.client.debugging.edited_classes import load_classes
-from meshflow.client.debugging.edited_function import edited_function
-from meshflow.client.debugging.recorded_calls import RecordedOwner
+from meshflow.attempts import pipeline
+from meshflow.client.debugging.debug_host import DebugHost
 from meshflow.client.debugging.recorded_task import Caller, RecordedTask, Tell, listed
-from meshflow.client.debugging.stand_ins import LocalDocument, LocalSignals, LocalStaging
+from meshflow.client.debugging.stand_ins import LocalDocument, LocalSignals
 from meshflow.dependencies.check import differences, own_view
 from meshflow.dependencies.environment import variable_state
 from meshflow.dependencies.paths import CodeVersion
@@ -35,23 +35,15 @@ from meshflow.interpreter import misfit, process_environment, user_code
 from meshflow.interpreter.library_settings import TABLE
 from meshflow.interpreter.loaded_modules import is_installed
 from meshflow.models import job_needs, task_notes
-from meshflow.models.coroutines import completed
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.signal import TaskSignal
-from meshflow.models.task import BaseTask
-from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import MultiTaskData, value_of
-from meshflow.notebooks.notebook_task import NotebookTask
+from meshflow.notebooks.notebook_task import NotebookTask, workspace_of
 from meshflow.packing.bundles import Bundle
-from meshflow.packing.calls import unpack_flat
-from meshflow.packing.datasets import dump_inline
-from meshflow.pickling import buffers, class_states, random_streams, run_data
+from meshflow.pickling import class_states, random_streams, run_data
 from meshflow.pickling.pickler import functions_by_value, unpickling_with
-from meshflow.processes.runner.inputs import bind_row, input_of, split_of
 from meshflow.protocol.dependencies import ABSENT, Dependency, Kind, changed_entries, reason_of
-from meshflow.protocol.jobs import InstanceJob, TaskJob
 from meshflow.protocol.resources import CPUS, amounts_of
-from meshflow.protocol.structs import replace
 from meshflow.session.runs.results import unreadable
 from meshflow.sources import importer, module_state
 from meshflow.sources.script import current_folder
@@ -60,10 +52,8 @@ from meshflow.sources.state import settings
 from meshflow.system.host_resources import THREAD_VARIABLES
 from meshflow.system.memory_file import write_memory_file
 from meshflow.tasks.calls_task import CallsTask
-from meshflow.tasks.mapping import Mappable
+from meshflow.tasks.local_staging import LocalStaging, stage_locally
 from meshflow.tasks.step import Step
-from meshflow.tasks.step_call import CallableStep
-from meshflow.tasks.step_files import StepFiles
 from meshflow.volumes import diversion, run_folders
 from meshflow.volumes.link_opener import link_opener
 from meshflow.volumes.recorded_files import Volumes
@@ -79,48 +69,43 @@ class Replay:
         self.folder = folder
         """For its files."""
         self.staging: LocalStaging | None = None
-        self._job, self._call, run = recorded.job, recorded.call, recorded.run
+        self._recorded = recorded
         self._tell = caller.tell
-        if called := self._job.called:
-            self._job = replace(self._job, name=called.name)
-        self._files = {
-            key: write_memory_file([each]) if isinstance(each, bytes) else each
-            for key, each in recorded.large_inputs.items()
-        }
-        random_streams.begin(
-            f"{recorded.dag}/{called.path if called else recorded.name}", attempt=recorded.attempt_name
+        self.host = DebugHost(
+            bundle=bundle,
+            run=recorded.run,
+            dag=recorded.dag,
+            store=DataStoreDocument(LocalDocument(recorded, caller).perform, recorded.run, caller.fetch_data),
+            signal=TaskSignal(LocalSignals(caller.tell), recorded.dag),
+            node_name=os.uname().nodename,
+            files={
+                key: write_memory_file([each]) if isinstance(each, bytes) else each
+                for key, each in recorded.large_inputs.items()
+            },
+            seed=recorded.attempt_name,
+            reading_inputs=partial(self._reading_inputs, Exception),
+            recorded=recorded,
+            caller=caller,
         )
-        self.task = _load(recorded, bundle, caller.tell)
-        self._calls = RecordedOwner(recorded.calls, caller.tell, is_kept=recorded.is_kept)
-        self._bundle, self._fetch = bundle, caller.fetch_data
-        if importer.active is not None:
-            os.environ["PYTHONPATH"] = importer.active.python_path
-        self._has_changed, self._classes = recorded.has_changed, load_classes(recorded.classes)
-        if isinstance(self.task, Mappable) and isinstance(self._job, InstanceJob):
-            with self._reading_inputs(Exception):
-                bind_row(self.task, self._job, self._files)
+        self.attempt = pipeline.load(recorded.job, self.host)
+        self.host.reading_inputs = partial(self._reading_inputs, ImportError)  # The debugger can look at other errors.
+        self.task = self.attempt.task
         self._changed = _changed_files(recorded.used)
         _tell_differences(recorded, self._changed, caller.tell)
-        random_streams.seed_from_attempt()
-        self.is_split = isinstance(self._job, TaskJob) and self.task.splits is not None
-        """Whether it is a map, which makes the rows of its instances."""
-        self._store = DataStoreDocument(LocalDocument(recorded, caller).perform, run, caller.fetch_data)
-        self._signal = TaskSignal(LocalSignals(caller.tell), recorded.dag)
-        self._context = TaskContext(recorded.name, recorded.dag, self._job.workflow, run, os.uname().nodename)
         if isinstance(self.task, Step) and self.task.has_files:
-            vars(self.task)["_staged"] = self._staged
+            stage_locally(self.task, self.stage)
 
     @contextmanager
     def _reading_inputs(self, caught: type[Exception]) -> Iterator[None]:
         """A value may need packages of its node that the script does not import, and may bring code of the script."""
         try:
-            with functions_by_value() as functions, unpickling_with(self._classes):
+            with functions_by_value() as functions, unpickling_with(self.host.classes):
                 yield
         except MeshflowError:
             raise
         except caught as problem:
             raise unreadable("an input of the task", problem) from None
-        if not (functions and self._has_changed):
+        if not (functions and self._recorded.has_changed):
             return
         gc.collect()  # Those of the classes that were replaced are not used.
         files = {each.__qualname__: each.__code__.co_filename for each in functions}
@@ -130,48 +115,25 @@ class Replay:
                 "they do after a retry, and in a module beside the script"
             )
 
-    def arguments(self) -> tuple[MultiTaskData, DataStoreDocument, TaskSignal, TaskContext]:
-        """What the task and its callbacks get."""
-        with self._reading_inputs(ImportError):  # The debugger can look at other errors.
-            data = input_of(self._job, self._job.name, self._files)
-        if isinstance(self.task, CallableStep):
-            data = self.task.bind_inputs(data)
-        return data, self._store, self._signal, self._context
-
     def call(self, around: Callable[[], AbstractContextManager[object]] = nullcontext) -> Any:
-        """Run the task within `around`, and return its result. Raises what it raises."""
-        if self.is_split:
-            return self.split()[1]
+        """Run the task within `around`, and return its result, or the rows of a map. Raises what it raises."""
         if isinstance(self.task, CallsTask):
             with around():
-                return self._make_calls(self.task)
-        return value_of(self.run(around)[0])
+                return self.task.call_plainly(self._recorded.call)
+        self.host.around = around
+        self.run()
+        return self.rows if self.host.result is None else value_of(self.host.result)
 
-    def split(self) -> tuple[bytes, list[tuple[Any, ...]]]:
-        """The pickled result of a map, and its rows."""
-        assert isinstance(self.task, Mappable)
-        assert isinstance(self._job, TaskJob)
-        outcome, split = split_of(self.task, self._job, self._files)
-        assert isinstance(outcome.value, bytes)
-        return outcome.value, split.rows if split else []
+    def run(self) -> bytes:
+        """Run the task, and return its pickled result."""
+        ended = pipeline.run(self.attempt, self.host)
+        assert isinstance(ended.value, bytes)
+        return ended.value
 
-    def _make_calls(self, task: CallsTask) -> Any:
-        """On a node, their errors would be results."""
-        calls = unpack_flat(task._calls)
-        chosen = map(buffers.load, calls if self._call is None else [calls[self._call]])
-        results = [
-            completed(task._function(*arguments, **(keywords or {})), is_call=True) for arguments, keywords in chosen
-        ]
-        return results if self._call is None else results[0]
-
-    def run(self, around: Callable[[], AbstractContextManager[object]] = nullcontext) -> tuple[MultiTaskData, bytes]:
-        """The result of the task, and its pickle. One that cannot be pickled fails a task, too."""
-        arguments = self.arguments()
-        with self._calls.answering(self.task, self._job, self._bundle, self._fetch), around():
-            action, raised = self.task._run_with_callbacks(*arguments)
-        if raised is not None:
-            raise raised
-        return action.data, dump_inline(action.data, max_bytes=sys.maxsize)
+    @property
+    def rows(self) -> list[tuple[Any, ...]]:
+        """Those of a map that has run."""
+        return self.host.split.rows if self.host.split else []
 
     def stage(self, data: MultiTaskData) -> LocalStaging:
         """The files of the task, which is a step."""
@@ -181,7 +143,7 @@ class Replay:
 
     def offer_notebooks(self, task: NotebookTask) -> None:
         """Name the executed copy, and give it a first cell with which it finds the files and modules of the task."""
-        folder = str(self.staging.top) if self.staging else os.path.abspath(task._workspace or ".")
+        folder = str(self.staging.top) if self.staging else workspace_of(task)
         roots = [*filter(os.path.isdir, importer.active.origin.roots)] if importer.active else []
         source = f"import os, sys\nos.chdir({folder!r})\nsys.path[:0] = {roots!r}"
         cell: dict[str, Any] = {
@@ -199,31 +161,6 @@ class Replay:
                 content["cells"].insert(0, cell | {"id": "debug"} if content["nbformat_minor"] >= 5 else cell)
                 path.write_text(json.dumps(content, indent=1), encoding="utf-8")
             self._tell(f"its executed copy, which has the values of the task, is {path}; open it in Jupyter")
-
-    def _staged(
-        self, data: MultiTaskData, files: StepFiles, report: str | None = None, scripts: Collection[str] = ()
-    ) -> AbstractContextManager[Any]:
-        return self.stage(data).staged(files, scripts)
-
-
-def _load(recorded: RecordedTask, bundle: Bundle, tell: Tell) -> BaseTask:
-    """`bundle` has the task, or the edited root of a called task."""
-    is_instance = isinstance(recorded.job, InstanceJob)
-    if recorded.edited_root is None:
-        return cast(BaseTask, bundle.task(recorded.defined_as, is_instance))
-    root_name, own = recorded.edited_root[0], Bundle(recorded.payload)
-    own.import_like(bundle)
-    bundle.task(root_name, True)  # The classes need its modules.
-    with unpickling_with(load_classes(recorded.classes)):
-        task: BaseTask = own.task(recorded.defined_as, is_instance)
-    if function := edited_function(vars(task).get("_function"), bundle.task(root_name, True)):
-        vars(task)["_function"] = function
-    else:
-        tell(
-            "warning: a called task gets its edited definition only if it is a @task at the top of a script or module; "
-            "this one has the definition of the run, until you retry the run"
-        )
-    return task
 
 
 def _tell_differences(recorded: RecordedTask, changed: Mapping[Dependency, str], tell: Tell) -> None:

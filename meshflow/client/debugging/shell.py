@@ -4,38 +4,15 @@ import os
 import shlex
 import shutil
 import subprocess
-from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
-from pathlib import Path
-from typing import NamedTuple
 
+from meshflow.attempts.commands import Commands, prepare_commands
 from meshflow.client.debugging.recorded_task import Tell
 from meshflow.client.debugging.replay import Replay
-from meshflow.containers.container_task import ContainerTask
-from meshflow.containers.order import Mount
-from meshflow.containers.running import adapt_spec, find_runtime, new_container_name
-from meshflow.containers.runtimes import remove_command, run_command
 from meshflow.errors import WorkflowError
-from meshflow.passwords import HIDDEN, hide_passwords, is_secret_name
-from meshflow.system.bash_syntax import bash_syntax, shell_for
+from meshflow.passwords import hide_passwords
+from meshflow.system.bash_syntax import bash_syntax
 from meshflow.system.process_group import shell_text
-from meshflow.tasks.bash_task import BashTask
-from meshflow.tasks.command_step import Command, Launch
-from meshflow.tasks.shell_task import ShellTask
-
-
-class _Commands(NamedTuple):
-    shown: Sequence[str]
-    commands: Sequence[Command]
-    cwd: str | os.PathLike[str] | None
-    env: Mapping[str, str]
-
-
-def has_shell(replay: Replay) -> bool:
-    """Whether the task only runs commands. A `BashTask` with callbacks is Python, too."""
-    if isinstance(replay.task, BashTask):
-        return replay.task._command_reach() is not None
-    return isinstance(replay.task, ShellTask | ContainerTask) and not replay.is_split
 
 
 def open_shell(replay: Replay, tell: Tell) -> int:
@@ -44,10 +21,10 @@ def open_shell(replay: Replay, tell: Tell) -> int:
     Raises: what the task raises before its first command.
     """
     with ExitStack() as stack:
-        return _run_shell(replay, _commands_of(replay, stack), tell)
+        return _run_shell(replay, prepare_commands(replay.attempt, replay.host, replay.stage, stack), tell)
 
 
-def _run_shell(replay: Replay, prepared: _Commands, tell: Tell) -> int:
+def _run_shell(replay: Replay, prepared: Commands, tell: Tell) -> int:
     shown, commands, cwd, env = prepared
     if not os.path.isdir(cwd or "."):
         raise WorkflowError(f"the folder {str(cwd)!r} of task {replay.task.name!r} does not exist on this host")
@@ -66,47 +43,3 @@ def _run_shell(replay: Replay, prepared: _Commands, tell: Tell) -> int:
     env = {"TERM": os.environ.get("TERM", "dumb"), **env, "HISTFILE": str(history), "PS1": "debug$ "}
     bash = shutil.which("bash")
     return subprocess.call([bash, "--norc"] if bash else ["/bin/sh"], cwd=cwd, env=env)
-
-
-def _commands_of(replay: Replay, stack: ExitStack) -> _Commands:
-    task, arguments = replay.task, replay.arguments()
-    data, store = arguments[:2]
-    os.environ.setdefault("OMP_NUM_THREADS", "1")  # A node always sets it.
-    os.environ.update({**task.flow_env, **task._job_env})
-    if task._callback_init is not None:
-        task._callback_init(*arguments)
-    if isinstance(task, BashTask):
-        params = task._evaluate(data, store)
-        return _Commands(
-            [params.command], [params.command], params.cwd, os.environ if params.env is None else params.env
-        )
-    assert isinstance(task, ShellTask | ContainerTask)
-    files = task.files(data, store)
-    shown = [
-        template.shown(values | dict.fromkeys(filter(is_secret_name, values), HIDDEN))
-        for template, values in task._with_values(data, store, files)
-    ]
-    commands = task.commands(data, store, files)
-    launch = stack.enter_context(task._launching(commands)) if task._scripts else Launch(commands)
-    commands = [*launch.commands]
-    staged = replay.stage(data).prepare(files, launch.scripts) if task.has_files else launch.folder
-    if isinstance(task, ShellTask):
-        return _Commands(shown, commands, staged or task._cwd, task._command_env())
-    folder = staged or Path(task._workspace or replay.stage(data).prepare(files)).absolute()
-    return _in_container(task, _Commands(shown, commands, folder, os.environ), task._linked_folders(staged))
-
-
-def _in_container(task: ContainerTask, plain: _Commands, linked: Sequence[str]) -> _Commands:
-    """The shell is on this host, and each command starts its container."""
-    image = task._image or task.flow_image or ""
-    runtime, name, env = find_runtime(task._runtime, image), new_container_name(), dict(plain.env)
-    removal = remove_command(runtime, name)
-    cleanup = f"trap {shlex.quote(shlex.join(removal) + ' >/dev/null')} EXIT\n" if removal else ""
-    commands = []
-    for command in plain.commands:
-        program = (*shell_for(command), "-c", command) if isinstance(command, str) else command
-        spec = task._spec(image, program, str(plain.cwd), [Mount(each, each) for each in linked])
-        call = run_command(runtime, adapt_spec(runtime, spec), name)
-        commands.append(cleanup + shlex.join(call.arguments))
-        env |= call.env
-    return _Commands([f"# in a container of {image}", *plain.shown], commands, plain.cwd, env)

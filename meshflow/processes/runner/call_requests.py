@@ -16,6 +16,7 @@ from meshflow.processes.runner.call_settings import CallSettings
 from meshflow.protocol import wire
 from meshflow.protocol.task_calls import StartCall
 from meshflow.tasks.call_wiring import WiredCall
+from meshflow.tasks.wait_task import WaitTask
 
 MAX_CALL_BYTES = 8 * 1024 * 1024
 """The pickles of one call without their large data. They are one entry of the log."""
@@ -50,7 +51,7 @@ class CallRequests:
         content = self._salt + repr((code, site, graph, [each._key for each in earlier]))
         is_unrepeatable = any(task.job_options.at_most_once for task in tasks)
         self._unrepeatable[result] += is_unrepeatable
-        if any(task._is_wait for task in tasks):  # An approval is only valid for what was made before it.
+        if any(isinstance(task, WaitTask) for task in tasks):  # An approval is only valid for what was made before it.
             content += str(self._made)
         return Identity(self._counted(content), self._counted(site), self._unrepeatable[result] * is_unrepeatable)
 

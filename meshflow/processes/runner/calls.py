@@ -15,12 +15,12 @@ import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 
+from meshflow.attempts.attempt import AttemptEnd
 from meshflow.core.worker.pace import BYTES_PER_S
 from meshflow.packing.calls import Callee, Data, folder_of, pack_flat, with_current_folder
 from meshflow.packing.references import ChainedArguments, load_references
 from meshflow.pickling.buffers import from_remainder, pack, unpack
 from meshflow.processes.runner import limited
-from meshflow.processes.runner.cache_client import AttemptEnd
 from meshflow.processes.runner.folder_note import CallCheck
 from meshflow.processes.runner.node_link import TaskClient
 from meshflow.protocol.jobs import BatchJob

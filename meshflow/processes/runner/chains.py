@@ -7,13 +7,12 @@ once, and after `_MAX_CHAIN_S`.
 from collections.abc import Callable, Iterable
 from time import time as wall_clock  # A task may replace `time.time`.
 
-from meshflow.models.task import BaseTask
+from meshflow.attempts.attempt import AttemptEnd, TaskAttempt
+from meshflow.attempts.inputs import PASSED, Content
 from meshflow.pickling import buffers
 from meshflow.pickling.buffer_reuse import OriginalBuffers
 from meshflow.pickling.pickler import Large
-from meshflow.processes.runner.cache_client import AttemptEnd
 from meshflow.processes.runner.ends import TimedEnd, end_frame, plain_value
-from meshflow.processes.runner.inputs import PASSED, Content
 from meshflow.processes.runner.node_link import NodeLink
 from meshflow.protocol.jobs import ChainJob, SingleJob
 from meshflow.protocol.records import State, Value
@@ -87,10 +86,10 @@ class Chain:
             restart_meter()
         return end.is_last
 
-    def keep(self, task: BaseTask, data: object, parts: list[bytes], large: list[Large]) -> bool:
+    def keep(self, attempt: TaskAttempt, data: object, parts: list[bytes], large: list[Large]) -> bool:
         """Keep a large result in its memory for the next task. Returns whether this is possible."""
         if self._cells[HALT] != self._first and sum(map(len, (*parts, *large))) < buffers.HUGE_BYTES:
-            self._originals = OriginalBuffers.find(parts, large, (data, task.bound_arguments()))
+            self._originals = OriginalBuffers.find(parts, large, (data, attempt.arguments))
         return self._originals is not None
 
     def _take_originals(self, originals: OriginalBuffers) -> int:

@@ -1,7 +1,7 @@
 """In the process of a caller: the calls that it has made before a retry (`core/retry/call_offers.py`)."""
 
+from meshflow.attempts.earlier_calls import REPEAT_ADVICE
 from meshflow.errors import UsageError
-from meshflow.processes.runner.offers import REPEAT_ADVICE
 from meshflow.protocol.earlier_calls import EarlierCalls
 
 

@@ -1,8 +1,8 @@
 """The end of an attempt, in the forms in which a task process reports it to its node."""
 
+from meshflow.attempts.attempt import AttemptEnd
 from meshflow.processes.ipc.frames import TaskEnded
 from meshflow.processes.ipc.pack_results import MAX_VALUE_BYTES
-from meshflow.processes.runner.cache_client import AttemptEnd
 from meshflow.protocol.outcomes import PLAIN
 from meshflow.protocol.records import State
 from meshflow.protocol.structs import Struct

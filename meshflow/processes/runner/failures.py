@@ -5,7 +5,6 @@ from contextlib import suppress
 from types import TracebackType
 
 from meshflow.dependencies.tracing import NoTracer
-from meshflow.errors import MeshflowError
 from meshflow.interpreter import misfit
 from meshflow.interpreter.loaded_modules import LOADING_PARTS
 from meshflow.models.job_options import JobOptions
@@ -14,14 +13,13 @@ from meshflow.processes.runner import grant
 from meshflow.processes.runner.calls import NotThere
 from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.sources import importer
-from meshflow.system.error_analysis import classify_error, permission_remark, program_of
+from meshflow.system.error_analysis import classify_error, format_message, permission_remark, program_of
 
 _MAX_REASON_CHARS = 16 * 1024
 """The maximum length of a failure reason. It is enough for a deep traceback. The reason is sent with the result and
 stored in the log."""
-_MAX_MESSAGE_CHARS = 1024
 
-_OWN_MODULES = ("meshflow.processes.", *LOADING_PARTS, "meshflow.tasks.", "meshflow.flows.")
+_OWN_MODULES = ("meshflow.processes.", "meshflow.attempts.", *LOADING_PARTS, "meshflow.tasks.", "meshflow.flows.")
 """The modules whose frames are left out at the top of a traceback."""
 _CALL_FILES = ("meshflow/tasks/call_handle.py", "meshflow/processes/runner/task_caller.py")
 """The files whose frames are left out at its end, where they only pass on the error of a called task."""
@@ -67,17 +65,6 @@ def describe(exc: BaseException) -> str:
         room = _MAX_REASON_CHARS - len(summary) - 1
         return f"{summary}\n{lines if len(lines) <= room else lines[: room // 2] + ' ... ' + lines[5 - room // 2 :]}"
     return summary
-
-
-def format_message(exc: BaseException) -> str:
-    """The message of an exception, shortened and without passwords."""
-    try:
-        text, half = hide_passwords(str(exc)), _MAX_MESSAGE_CHARS // 2
-        text = text if len(text) <= _MAX_MESSAGE_CHARS else f"{text[:half]} ... {text[5 - half :]}"
-        notes = getattr(exc, "__notes__", ()) if isinstance(exc, MeshflowError) else ()  # These have no traceback.
-        return "; ".join([text, *(hide_passwords(note)[:_MAX_MESSAGE_CHARS] for note in notes[:3])])
-    except Exception as broken:  # The user's __str__ may raise anything.
-        return f"(its text cannot be shown: {type(broken).__name__})"
 
 
 def _from_user_code(trace: TracebackType | None) -> TracebackType | None:

@@ -10,6 +10,7 @@ from json.encoder import encode_basestring_ascii
 from types import FrameType
 from typing import Any
 
+from meshflow.attempts.attempt import AttemptEnd
 from meshflow.core.run import notes
 from meshflow.dependencies import frames
 from meshflow.dependencies.literals import paths_in
@@ -18,7 +19,6 @@ from meshflow.dependencies.states import file_state_like
 from meshflow.errors import MeshflowError
 from meshflow.ids import RunId
 from meshflow.packing.calls import remote_folder_of
-from meshflow.processes.runner.cache_client import AttemptEnd
 from meshflow.protocol import wire
 from meshflow.protocol.dependencies import INCIDENTAL, POSSIBLE, Dependency, Kind, decode, may_have
 from meshflow.protocol.graph import WorkflowSpec

@@ -3,7 +3,7 @@
 import math
 import time
 
-from meshflow.models.task import BaseTask
+from meshflow.attempts.attempt import TaskAttempt
 from meshflow.processes.runner.node_link import TaskClient
 from meshflow.protocol.resources import period_of
 
@@ -15,16 +15,17 @@ _CALL_SETTLE_S = 0.2
 _begun: set[str] = set()
 
 
-def announce(task: BaseTask, kind: str, needs: str, client: TaskClient) -> None:
+def announce(attempt: TaskAttempt, client: TaskClient) -> None:
     """This is where an attempt counts for its rates. It waits until these let it begin.
 
     Raises:
         RequestFailed: the owner knows no limits.
     """
-    settle_s = _settle_s(task._job_limit or kind, task._settle_s)
+    needs = attempt.job.needs
+    settle_s = _settle_s(attempt.limit or attempt.defined_as, attempt.settle_s)
     if period_of(needs):  # With a limit of its own too, the task waits for its owner, for an unknown time.
-        time.sleep(client.use_permit(math.inf if task._job_limit else settle_s))
-    if task._job_limit:
+        time.sleep(client.use_permit(math.inf if attempt.limit else settle_s))
+    if attempt.limit:
         client.begin(settle_s)
 
 

@@ -17,9 +17,9 @@ import threading
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
-from itertools import starmap
 from pathlib import Path
 
+from meshflow.attempts.run_client import CACHE, RunClient
 from meshflow.core.worker.signals import FETCH_DATA, FIND_FILES, LEND_SLOT, RECLAIM_SLOT
 from meshflow.dependencies.observer import observer
 from meshflow.errors import RequestFailed, StoreRefusal, StoreUnavailable
@@ -48,7 +48,7 @@ from meshflow.processes.ipc.frames import (
 )
 from meshflow.processes.ipc.pack_results import ResultBuffer
 from meshflow.processes.runner import code_folder
-from meshflow.protocol import dependencies, parts, wire
+from meshflow.protocol import parts, wire
 from meshflow.protocol.attempts import CONFIRM
 from meshflow.protocol.client_messages import StoreAnswers
 from meshflow.protocol.jobs import DagJob, SingleJob
@@ -56,7 +56,7 @@ from meshflow.protocol.limits import BEGIN
 from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.permits import USE_PERMIT
 from meshflow.protocol.records import State
-from meshflow.protocol.requests import Answer, ExtendField, GetBlob, GetField, PutBlob, SetFields
+from meshflow.protocol.requests import Answer, GetBlob, PutBlob
 from meshflow.protocol.requests import Request as StoreRequest
 from meshflow.protocol.stored_blobs import ANSWER_S, FILES
 from meshflow.protocol.structs import Struct, field, replace
@@ -77,9 +77,6 @@ _IDLE_S = 1.0
 _CODE_S = 3600.0
 """The maximum time, in seconds, to wait for code. A missing store may come back, and a task cannot start without its
 code."""
-
-CACHE = RunId("")
-"""This run id in a request means the current generation of the cache, which the node knows."""
 
 _REFUSAL_KINDS = {"start_dag": "DagNameUnknown"}
 """The error for a refused action, unless the answer names another `kind`."""
@@ -433,20 +430,12 @@ class _RunStore:
         """Do nothing: the connection belongs to the process."""
 
 
-class TaskClient:
+class TaskClient(RunClient):
     """The connection of a task's signal and store to its run."""
 
     def __init__(self, link: NodeLink, number: int) -> None:
         self._link = link
         self._number = number
-        self._has_written = False
-        self.has_signalled = False
-        """Whether the task has sent a request to its run. The following tasks may depend on that."""
-        self._fields: dict[str, Answer] | None = None
-
-    def read_once(self) -> None:
-        """The task does not write to the data store, and may see each of its keys as it was at the first look."""
-        self._fields = {}
 
     def send(self, request: Request) -> Response:
         """Send a request to the run; see `meshflow.models.signal`."""
@@ -510,10 +499,9 @@ class TaskClient:
         return self._link.stop_fileno(self._number)
 
     @property
-    def has_effects(self) -> bool:
-        """Whether the task has sent a request to its run, has written to the data store, or was told to stop. Then its
-        result cannot replace it."""
-        return self.has_signalled or self._has_written or self._link.is_stopping
+    def is_stopping(self) -> bool:
+        """Whether the task was told to stop."""
+        return self._link.is_stopping
 
     def cached(self, key: str) -> bytes | None:
         """The stored result for a key; None if there is none, or if it is not available at once.
@@ -536,24 +524,6 @@ class TaskClient:
             RequestFailed: the task has ended, the process was forked by the task, or the node is gone.
         """
         self._link.send_store_request(self._number, PutBlob(CACHE, key, data))
-
-    def perform(self, request: StoreRequest) -> Answer:
-        """As `ask`, for a request of the task, which becomes a dependency."""
-        if isinstance(request, GetField) and request.section == "data":
-            fields = {} if self._fields is None else self._fields
-            if request.key not in fields:
-                fields[request.key] = self.ask(request)
-            observer.add(dependencies.get_dependency(request.key, fields[request.key]))
-            return fields[request.key]
-        self._has_written = self._has_written or not isinstance(request, PutBlob)
-        answer: Answer = True  # A request without an answer may have been performed.
-        try:
-            return (answer := self.ask(request))
-        finally:
-            if isinstance(request, SetFields) and request.section == "data" and answer is True:
-                observer.add(*starmap(dependencies.set_dependency, request.items.items()))
-            elif isinstance(request, ExtendField) and request.section == "data" and answer is True:
-                observer.add(dependencies.push_dependency(request.key, request.values))
 
     def ask(self, request: StoreRequest) -> Answer:
         """Send one request to the store, and return the answer.

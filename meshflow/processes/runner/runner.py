@@ -1,7 +1,7 @@
 """The main program of a task process: receive a task, run it, report its end, and receive the next one.
 
 This is the only process of a node that unpickles user data. The task runs in the main thread, where signals arrive and
-`asyncio.run` works.
+`asyncio.run` works. `attempts/pipeline.py` runs each task, with a `NodeHost`.
 
 Invariants:
 1. Every task is created anew and gets its own data.
@@ -21,41 +21,36 @@ import sys
 from collections.abc import Callable, Iterator
 from functools import partial
 from time import time as wall_clock  # A task may replace `time.time`.
-from typing import TYPE_CHECKING, assert_never
+from typing import assert_never
 
 # This module does not use these imports, but nearly every task does. All task processes share the imports of the
 # fork server.
 import meshflow.tasks.bash_task
 import meshflow.tasks.function_task
 import meshflow.tasks.python_task  # noqa: F401
+from meshflow.attempts import pipeline
+from meshflow.attempts.attempt import AttemptEnd, TaskAttempt
 from meshflow.core import spans
 from meshflow.dependencies.observer import observer
-from meshflow.errors import StopTask
-from meshflow.ids import dag_run_name, workflow_of
+from meshflow.ids import RunId, dag_run_name, workflow_of
 from meshflow.interpreter import misfit
 from meshflow.models import calling, task_context, task_notes
 from meshflow.models.datastore import DataStoreDocument
-from meshflow.models.job_options import JobOptions
 from meshflow.models.signal import TaskSignal
-from meshflow.models.task import BaseTask
-from meshflow.models.task_context import TaskContext
-from meshflow.models.task_data import MultiTaskData, returned_length
-from meshflow.packing import bundles, datasets
+from meshflow.packing import bundles
 from meshflow.packing.calls import FORK_S, Terminated, is_retryable
-from meshflow.pickling import buffers, class_states, random_streams
+from meshflow.pickling import class_states
 from meshflow.pickling.error_copies import pickle_for_caller, pickle_for_log
-from meshflow.pickling.file_pool import reopen
 from meshflow.processes.ipc.fork_requests import ProcessSetup
 from meshflow.processes.ipc.frames import RunTask, pack, unpack_job
-from meshflow.processes.runner import cache_client, calls, exit, grant, limited, task_folders, termination
-from meshflow.processes.runner.cache_client import AttemptEnd
+from meshflow.processes.runner import calls, exit, grant, task_folders, termination
 from meshflow.processes.runner.calls import Callees
 from meshflow.processes.runner.chains import Chain
 from meshflow.processes.runner.ends import TimedEnd, end_frame, plain_value
-from meshflow.processes.runner.failures import failure_outcome, format_message
+from meshflow.processes.runner.failures import failure_outcome
 from meshflow.processes.runner.folder_note import NOTE_S, FolderCheck
 from meshflow.processes.runner.import_log import ImportLog
-from meshflow.processes.runner.inputs import bind_row, input_of, split_of
+from meshflow.processes.runner.node_host import NodeHost
 from meshflow.processes.runner.node_link import NodeLink, TaskClient
 from meshflow.processes.runner.open_files import OpenFiles
 from meshflow.processes.runner.reset import ProcessState
@@ -73,7 +68,7 @@ from meshflow.protocol.jobs import (
     TaskJob,
 )
 from meshflow.protocol.outcomes import PLAIN, Cause, Outcome
-from meshflow.protocol.records import State, Temporary
+from meshflow.protocol.records import State
 from meshflow.protocol.structs import replace
 from meshflow.sources import importer
 from meshflow.system import process_group, process_tree
@@ -82,26 +77,14 @@ from meshflow.system.hot_pages import HotPages
 from meshflow.system.memory_file import MemoryFile
 from meshflow.system.shared_progress import BITS, HALT, STARTED, Progress
 from meshflow.system.usage import BUSY_S, Meter
-from meshflow.tasks.asked_rows import is_asked
-from meshflow.tasks.mapping import Mappable
-from meshflow.tasks.step import Step
-from meshflow.tasks.step_call import CallableStep
-from meshflow.tasks.temporary_files import lacking, made_by
 from meshflow.volumes import run_folders
 from meshflow.volumes.working_folder import spare
-
-if TYPE_CHECKING:
-    from meshflow.processes.runner.receipt_entry import ReceiptEntry
-    from meshflow.processes.runner.task_caller import TaskCaller
 
 _FILES_S = 200e-6
 """After a shorter task that has completed, the search for open files would be a notable part of its cost. The next
 longer one finds what it has left."""
 
 _COMPLETED = State.COMPLETED  # Finding a member of an enumeration takes as long as a call.
-
-_MUST_RUN = AttemptEnd(State.QUEUED, Outcome(Cause.DECLINED), b"", None, temporary=Temporary())
-"""That of a probe."""
 
 _NO_FOLDER = AttemptEnd(State.QUEUED, Outcome(Cause.FOLDER_UNAVAILABLE), b"", None)
 
@@ -178,36 +161,10 @@ class TaskRunner:
         self._open_files = OpenFiles()
         self._import_log = ImportLog()
         self._meter = Meter()
-        self._workflow_id = self._dag_name = ""
+        self._workflow_id = RunId("")
+        self._dag_name = ""
         """Those of the current job."""
-        self._has_signalled = False
-        """Whether the last task has sent a request to its run."""
-        self._running: JobOptions | None = None
-        """The options of the task whose own code has begun; None: it is still being loaded."""
-        self._caller: TaskCaller | None = None
-        """None: the running task has called no task."""
-        self._retry_on: object = None
-        """The option of that task."""
-        self._is_staged = False
-        """Whether the running task works in a folder of its own."""
-        self._chain: Chain | None = None
-        if spans.is_on(os.environ) and spans.protocol_of(os.environ) == spans.PROTOCOL:
-            self._trace_attempts()
-
-    def _trace_attempts(self) -> None:
-        """Make each attempt the current span. The method is replaced, so that tasks without traces pay nothing."""
-        try:
-            from meshflow.processes.runner import tracing
-        except ImportError:  # The node has said so.
-            return
-        tracing.install()
-        plain = self._attempt
-
-        def traced(task: BaseTask, job: SingleJob, name: str, number: int, files: _Files) -> AttemptEnd:
-            with tracing.within_attempt(job, name):
-                return plain(task, job, name, number, files)
-
-        self._attempt = traced  # type: ignore[method-assign]
+        self._run_pipeline = _pipeline_with_spans() or pipeline.run
 
     def attach(self, link: NodeLink, progress: Progress) -> None:
         """From now on, run the tasks that arrive over this link, in this process."""
@@ -275,7 +232,7 @@ class TaskRunner:
             case TaskJob() | InstanceJob() if job.directives.is_unbuilt:
                 end = self._run_unbuilt(job, number, files)
             case TaskJob() | InstanceJob():
-                end = self._run(job, job.called.name if job.called else job.name, number, files)
+                end = self._run(job, job.name, number, files)
             case PackJob():
                 return self._run_pack(number, job)
             case ChainJob():
@@ -310,10 +267,9 @@ class TaskRunner:
         return False
 
     def _run_chain(self, first: int, chain: ChainJob, files: _Files, room_bytes: int) -> bool:
-        self._chain = Chain(chain, first, room_bytes, self._link, self._cells)
-        is_last = self._chain.run(self._each_task(first, chain), partial(self._run, files=files), self._restart_meter)
-        self._chain = None
-        return is_last
+        running = Chain(chain, first, room_bytes, self._link, self._cells)
+        run_task = partial(self._run, files=files, chain=running)
+        return running.run(self._each_task(first, chain), run_task, self._restart_meter)
 
     def _restart_meter(self) -> None:
         self._meter = Meter()
@@ -342,7 +298,7 @@ class TaskRunner:
         try:
             ended = body()
         except BaseException as exc:
-            ended = self._failure(exc)
+            ended = self._failure(exc, None)
         ended_at = wall_clock()
         return TimedEnd(ended, started_at, ended_at, self._clean_up(ended_at - started_at))
 
@@ -352,31 +308,28 @@ class TaskRunner:
 
     # --- tasks ---
 
-    def _run(self, job: SingleJob, name: str, number: int, files: _Files) -> TimedEnd:
+    def _run(self, job: SingleJob, name: str, number: int, files: _Files, chain: Chain | None = None) -> TimedEnd:
         """Run the task `name` of a job."""
-        started_at, self._running, self._is_staged = wall_clock(), None, False
+        started_at = wall_clock()
+        client = TaskClient(self._link, number)
+        host = None
         error_text = ""
         try:
-            observer.begin()
-            ended = self._attempt(self._load(job, name, files), job, name, number, files)
+            host = self._host(job, client, number, files, chain)
+            ended = self._attempt(pipeline.load(job, host, name), host)
         except BaseException as exc:
-            ended = self._failure(exc, is_called=job.called is not None)
+            ended = self._failure(exc, host, is_called=job.called is not None)
             if job.directives.is_probe:
-                ended = _MUST_RUN  # The real attempt will tell.
-            elif not self._is_staged:  # Otherwise the paths in the error refer to the task's own folder.
+                ended = pipeline.MUST_RUN  # The real attempt will tell.
+            elif host is not None and not host.is_staged:  # Otherwise the paths refer to the task's own folder.
                 error_text = foreign_text(exc)
-        if self._caller is not None:
-            ended = self._caller.conclude(ended)
-        self._caller = calling.caller = calling.make_caller = None
-        if (ended.dependencies or error_text) and (bundle := self._bundles.get(job.payload)) is not None:
-            ask = TaskClient(self._link, number).ask
-            run = workflow_of(job.attempt.run)
-            ask_briefly = partial(self._link.ask_for_cached, number, timeout_s=NOTE_S)
-            if note := self._folder_check.own_copy_note(ended.dependencies, run, ask_briefly):
-                ended = replace(ended, outcome=ended.outcome.with_notes([note]))
-            ended = replace(
-                ended, outcome=self._folder_check.apply(ended, bundle.folder, run, ask, error_text=error_text)
-            )
+        if host is not None and host.caller is not None:
+            ended = host.caller.conclude(ended)
+        del host  # Its caller holds the task.
+        calling.caller = None
+        calling.make_caller = None
+        if ended.dependencies or error_text:
+            ended = self._with_folder_notes(ended, job, number, error_text)
         if task_notes.pending:
             ended = replace(ended, outcome=ended.outcome.with_notes(task_notes.take()))
         ended_at = wall_clock()
@@ -390,24 +343,66 @@ class TaskRunner:
             is_last = not self._open_files.release() or is_last
         if spare.folder is not None:
             spare.settle(keep=not is_last and self._link.has_task())
-        return TimedEnd(ended, started_at, ended_at, is_last, self._has_signalled)
+        return TimedEnd(ended, started_at, ended_at, is_last, client.has_signalled)
+
+    def _host(self, job: SingleJob, client: TaskClient, number: int, files: _Files, chain: Chain | None) -> NodeHost:
+        digest = job.payload
+        if digest not in self._bundles:
+            self._bundles[digest] = bundles.Bundle(self._codes[digest])
+            del self._codes[digest]
+        return NodeHost(
+            bundle=self._bundles[digest],
+            run=self._workflow_id,
+            dag=self._dag_name,
+            store=DataStoreDocument(client.perform, self._workflow_id),
+            signal=TaskSignal(client, self._dag_name),
+            node_name=self._node_name,
+            files=files,
+            passed=b"" if chain is None else chain.passed,
+            client=client,
+            number=number,
+            link=self._link,
+            cells=self._cells,
+            process_state=self._state,
+            chain=chain,
+        )
+
+    def _attempt(self, attempt: TaskAttempt, host: NodeHost) -> AttemptEnd:
+        if attempt.job.folders and not task_folders.can_start(attempt, self._link):
+            ended = _NO_FOLDER
+        else:
+            ended = self._run_pipeline(attempt, host)
+        if not host.has_executed:
+            observer.end()
+        return ended
+
+    def _with_folder_notes(self, ended: AttemptEnd, job: SingleJob, number: int, error_text: str) -> AttemptEnd:
+        """The end, with warnings about the folder in which relative paths have started."""
+        run = self._workflow_id
+        ask_briefly = partial(self._link.ask_for_cached, number, timeout_s=NOTE_S)
+        if note := self._folder_check.own_copy_note(ended.dependencies, run, ask_briefly):
+            ended = replace(ended, outcome=ended.outcome.with_notes([note]))
+        folder = self._bundles[job.payload].folder
+        ask = TaskClient(self._link, number).ask
+        return replace(ended, outcome=self._folder_check.apply(ended, folder, run, ask, error_text=error_text))
 
     def _run_unbuilt(self, job: SingleJob, number: int, files: _Files) -> TimedEnd:
         from meshflow.processes.runner import unbuilt  # Few tasks need it.
 
         unbuilt.unpickled_packages()
-        end = self._run(job, job.called.name if job.called else job.name, number, files)
+        end = self._run(job, job.name, number, files)
         return replace(end, ended=unbuilt.checked(end.ended, job))
 
-    def _failure(self, exc: BaseException, *, is_called: bool = False) -> AttemptEnd:
+    def _failure(self, exc: BaseException, host: NodeHost | None, *, is_called: bool = False) -> AttemptEnd:
         """The outcome after any exception, also SystemExit and KeyboardInterrupt: a task must not end its process."""
         if isinstance(exc, Terminated) or os.getpid() != self._pid:
             raise exc
         observer.record_versions()
-        record, outcome = observer.end(), failure_outcome(exc, self._running)
-        if self._caller is not None:
-            outcome = replace(outcome, task=self._caller.failed_call(exc))
-        if self._running is not None and self._running.retries and not is_retryable(self._retry_on, exc):
+        record = observer.end()
+        outcome = failure_outcome(exc, None if host is None else host.options)
+        if host is not None and host.caller is not None:
+            outcome = replace(outcome, task=host.caller.failed_call(exc))
+        if host is not None and host.options and host.options.retries and not is_retryable(host.retry_on, exc):
             outcome = outcome.as_permanent()
         process_tree.await_sigterm_after(foreign_text(exc))
         error = pickle_for_caller(exc) if is_called else pickle_for_log(exc)
@@ -432,177 +427,26 @@ class TaskRunner:
             self.drop_code()
         self._codes.update(frame.codes)
         process_group.task_grace_s = frame.kill_grace_s
-        self._workflow_id, self._dag_name = workflow_of(frame.job.attempt.run), dag_run_name(frame.job.attempt.run)
-        known = (self._codes, self._bundles, self._callees)
-        return all(any(digest in each for each in known) for digest in frame.job.payloads)
-
-    def _attempt(self, task: BaseTask, job: SingleJob, name: str, number: int, files: _Files) -> AttemptEnd:
-        """Run the task, unless its result is in the cache. Raises all exceptions of the task."""
-        if job.folders and not task_folders.can_start(task, self._link):
-            observer.end()
-            return _NO_FOLDER
-        if isinstance(task, Mappable) and task.splits is not None and isinstance(job, TaskJob):
-            return self._split(task, replace(job, name=name), number, files)
-        client, data = (
-            TaskClient(self._link, number),
-            input_of(job, name, files, self._chain.passed if self._chain else b""),
-        )
-        offer = None
-        if job.called and not task._is_wait:  # The owner has chosen the value of a wait.
-            from meshflow.processes.runner.offers import Offer  # Most runs have no called tasks.
-
-            offer = Offer(client, job, job.called, task, data)
-            if (kept := offer.answer()) is not None:
-                observer.end()
-                return kept
-            job = replace(job, directives=replace(job.directives, again=(name,))) if offer.is_forced else job
-        if isinstance(task, CallableStep):
-            data = task.bind_inputs(data)
-        if isinstance(task, Step) and task.is_reusable:
-            client.read_once()
-        answer, entry = _answer_for(client, job, task, self._bundles[job.payload], name, data)
-        if answer is not None:
-            observer.end()
-            return offer.with_digest(answer) if offer else answer
-        has_input = job.inputs or (isinstance(job, TaskJob) and job.initial is not None)
-        observer.record_values(task.reachable_values(data if has_input else ()), is_staged=task.has_files)
-        trace = observer.trace() if task.is_traced(job.directives) else None
-        process_group.awaits_checkpoints = job.is_resumable
-        workflow_id, dag_name, self._running = self._workflow_id, self._dag_name, task.job_options
-        self._is_staged, self._retry_on = task.has_files, task._retry_on
-        if task._job_limit or job.needs:
-            limited.announce(task, job.mapped if isinstance(job, InstanceJob) else name, job.needs, client)
-        task_context.task_number = number
-        if task._may_call:
-            calling.make_caller = partial(self._make_caller, client, task, job)
-        action, raised = task._run_with_callbacks(
-            data,
-            DataStoreDocument(client.perform, workflow_id),
-            TaskSignal(client, dag_name),
-            TaskContext(job.name if job.called else name, dag_name, job.workflow, workflow_id, self._node_name),
-        )
-        del data
-        observer.record_versions(() if entry is None else [_python_parts(task)])
-        record = observer.end()
-        state, outcome = _COMPLETED, PLAIN
-        if job.folders:
-            outcome = task_folders.check_attempt(record)
-        self._has_signalled = client.has_signalled
-        if raised is not None:
-            state = State.STOPPED if isinstance(raised, StopTask) else State.ABORTED
-            outcome = Outcome(Cause.RAISED, format_message(raised))
-        if trace is not None:
-            outcome = outcome.with_notes(trace.report())
-        # The slices create plain strings, because a name may be of a class that extends str, such as an enumeration.
-        limit = None if action.limit is None else tuple([name[:] for name in action.limit_names or ()])
-        length = 0 if type(job) is InstanceJob else returned_length(action.data)
-        may_keep = self._chain and self._chain.has_next and entry is None and not job.persist and self._caller is None
-        keep = partial(self._chain.keep, task, action.data) if self._chain and may_keep else None
-        value = datasets.dump_data(action.data, move_to=partial(self._link.result_file, job), keep=keep)
-        if isinstance(value, buffers.MovingFile):
-            del action, raised, keep
-            value = _moved(value)
-        ended = AttemptEnd(
-            state, outcome, value, limit, files=task.staged_bytes or None, dependencies=record, length=length
-        )
-        is_interrupted = job.is_resumable and self._cells[HALT] == number  # It may have returned half a result.
-        if entry is not None and not is_interrupted:
-            entry.save(ended)
-        return _with_temporary(offer.with_digest(ended) if offer else ended, task, job)
-
-    def _make_caller(self, client: TaskClient, task: BaseTask, job: SingleJob) -> "TaskCaller":
-        from meshflow.processes.runner.task_caller import TaskCaller  # Most tasks call none.
-
-        self._caller = TaskCaller(client, task, job, self._bundles[job.payload])
-        return self._caller
-
-    def _split(self, task: Mappable, job: TaskJob, number: int, files: _Files) -> AttemptEnd:
-        if job.directives.is_unbuilt and task.job_need_functions:
-            observer.end()
-            return _MUST_RUN
-        ended, bundle = split_of(task, job, files)[0], self._bundles[job.payload]
-        observer.end()
-        if not ended.rows or not isinstance(task, Step) or bundle.receipt_parts(job.name) is None:
-            return ended
-        from meshflow.processes.runner.kept_rows import kept_rows  # Few tasks need it.
-
-        return replace(ended, kept=kept_rows(TaskClient(self._link, number), job, task, bundle, ended.rows))
-
-    def _load(self, job: SingleJob, name: str, files: _Files) -> BaseTask:
-        digest = job.payload
-        bundle = self._bundles.get(digest)
-        if bundle is None:
-            bundle = self._bundles[digest] = bundles.Bundle(self._codes[digest])
-            del self._codes[digest]
-        identity = job.called.path if job.called else name
-        seeded_as = job.directives.first_attempt or job.attempt.attempt
-        attempt = random_streams.attempt_name(job.attempt.run, identity, seeded_as)
-        random_streams.begin(f"{self._dag_name}/{identity}", (), attempt)
-        task: BaseTask = bundle.task(job.mapped, True) if type(job) is InstanceJob else bundle.task(name)
-        observer.record_code(digest, bundle.pop_code())
-        self._state.save_path()
-        if type(job) is InstanceJob and isinstance(task, Mappable):
-            bind_row(task, job, files, self._chain.passed if self._chain else b"")
-        if job.directives.wait is not None:
-            task.receive_wait(job.directives.wait)
-        if bundle.may_draw:
-            random_streams.seed_from_attempt()
-        return task
+        self._workflow_id = workflow_of(frame.job.attempt.run)
+        self._dag_name = dag_run_name(frame.job.attempt.run)
+        for digest in frame.job.payloads:
+            if not (digest in self._codes or digest in self._bundles or digest in self._callees):
+                return False
+        return True
 
 
-def _answer_for(
-    client: TaskClient, job: SingleJob, task: BaseTask, bundle: bundles.Bundle, name: str, data: MultiTaskData
-) -> "tuple[AttemptEnd | None, cache_client.CacheEntry | ReceiptEntry | None]":
-    """The outcome of a task that does not run now, and the place for its result."""
-    defined_as, forced = job.mapped if type(job) is InstanceJob else name, job.directives.again
-    is_wanted = not job.directives.only or job.directives.must_run or is_asked(task, job.directives.only)
-    entry = kept = None
-    if type(job) is InstanceJob and job.is_reusing and isinstance(task, Mappable) and not job.directives.must_run:
-        kept = cache_client.with_versions(cache_client.find_reused(client, job, task, data), job)
-    if kept is None and task.job_options.cache:
-        entry = _entry_for(client, job, task, bundle, defined_as, data)
-        if not is_wanted or not (name in forced or defined_as in forced or job.directives.must_run):
-            kept = cache_client.with_versions(entry.find(data), job)
-    is_useless = not is_wanted and job.directives.is_last and kept and kept.temporary and kept.temporary.absent
-    if kept is not None and not is_useless:
-        return _with_temporary(kept, task, job), entry
-    if not is_wanted:
-        return AttemptEnd(State.SKIPPED, Outcome(Cause.LEFT_OUT), b"", None), entry
-    if job.directives.is_unbuilt and (task._job_role != "builtin" or task._starts_run):
-        return _MUST_RUN, entry
-    if job.directives.is_probe:
-        store = DataStoreDocument(client.perform, workflow_of(job.attempt.run))
-        return (
-            replace(_MUST_RUN, temporary=lacking(task, data, store)) if isinstance(task, Step) else _MUST_RUN
-        ), entry
-    return None, entry
+def _pipeline_with_spans() -> Callable[[TaskAttempt, NodeHost], AttemptEnd] | None:
+    """`pipeline.run`, with each attempt as the current span. None: there are no traces."""
+    if not spans.is_on(os.environ) or spans.protocol_of(os.environ) != spans.PROTOCOL:
+        return None
+    try:
+        from meshflow.processes.runner import tracing
+    except ImportError:  # The node has said so.
+        return None
+    tracing.install()
 
+    def run(attempt: TaskAttempt, host: NodeHost) -> AttemptEnd:
+        with tracing.within_attempt(attempt.job, attempt.name):
+            return pipeline.run(attempt, host)
 
-def _with_temporary(ended: AttemptEnd, task: BaseTask, job: SingleJob) -> AttemptEnd:
-    if isinstance(task, Step) and (task._temporary or job.directives.must_run) and ended.temporary is None:
-        return replace(ended, temporary=made_by(task))
-    return ended
-
-
-def _entry_for(
-    client: TaskClient, job: SingleJob, task: BaseTask, bundle: bundles.Bundle, name: str, data: MultiTaskData
-) -> "cache_client.CacheEntry | ReceiptEntry":
-    """The place for the result of a task with `cache`. `name` is its name in the bundle."""
-    if not isinstance(task, Step) or bundle.receipt_parts(name) is None:
-        return cache_client.entry_for(client, job, task, bundle.fingerprints(name, job.payload), data)
-    from meshflow.processes.runner.receipt_entry import ReceiptEntry  # Few tasks need it.
-
-    return ReceiptEntry(client, job, task, bundle, name, data)
-
-
-def _moved(value: buffers.MovingFile) -> MemoryFile:
-    value.copy.finish()
-    if value.is_in_memory:
-        return value
-    os.fsync(value.fileno)  # After an error of the disk, the node would read other data.
-    return MemoryFile(reopen(value.fileno, os.O_RDONLY), len(value))
-
-
-def _python_parts(task: BaseTask) -> dict[str, object]:
-    """The attributes whose packages can affect the result of a task. None of them reach a command."""
-    return vars(task) if task._command_reach() is None else {}
+    return run

@@ -13,6 +13,7 @@ from functools import cached_property, partial
 from types import CodeType
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
+from meshflow.attempts.attempt import AttemptEnd, TaskAttempt
 from meshflow.dependencies.observer import observer
 from meshflow.errors import RequestFailed, TaskFailed, UsageError
 from meshflow.fingerprints.fingerprint import Fingerprints
@@ -20,21 +21,17 @@ from meshflow.ids import workflow_of
 from meshflow.models.action import Action
 from meshflow.models.call_site import is_in_cleanup
 from meshflow.models.dag_uses import may_inspect
-from meshflow.models.task import BaseTask
 from meshflow.models.task_data import RETURNED, returned_by
 from meshflow.models.wiring import load_defaults, map_leaves
-from meshflow.packing.bundles import Bundle
 from meshflow.packing.calls import RemoteTraceback
 from meshflow.packing.datasets import dump_inline, load_data
 from meshflow.pickling import random_streams, run_data
 from meshflow.pickling.error_copies import unpickle_error, with_type_of
-from meshflow.processes.runner.cache_client import AttemptEnd
 from meshflow.processes.runner.call_requests import CallRequests, Identity
 from meshflow.processes.runner.call_settings import CallSettings
 from meshflow.processes.runner.ended_calls import EndedCalls
 from meshflow.processes.runner.node_link import TaskClient
 from meshflow.protocol import wire
-from meshflow.protocol.jobs import SingleJob
 from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State, Value
 from meshflow.protocol.requests import GetBlob
@@ -57,6 +54,7 @@ from meshflow.tasks.callees import own_functions
 from meshflow.tasks.deferred_calls import DeferredCalls, WorkflowCall
 from meshflow.tasks.mapping import with_own_streams
 from meshflow.tasks.step import Step
+from meshflow.tasks.wait_task import WaitTask
 
 if TYPE_CHECKING:
     from meshflow.processes.runner.awaited_calls import AwaitedCalls
@@ -73,14 +71,17 @@ class RunStopping(CallsRefused):
 
 
 class TaskCaller:
-    """The calls of one attempt at `task`. Any thread may use it."""
+    """The calls of one attempt. Any thread may use it."""
 
-    def __init__(self, client: TaskClient, task: BaseTask, job: SingleJob, bundle: Bundle) -> None:
+    def __init__(self, client: TaskClient, attempt: TaskAttempt, *, may_forward: bool = True) -> None:
+        task = attempt.task
+        job = attempt.job
+        bundle = attempt.bundle
         self._client, self._job = client, job
-        self._may_forward = not isinstance(task, Step)
+        self._may_forward = may_forward and not isinstance(task, Step)
         """Whether the result of a call can be the result of the task. A step adds its files."""
         self._settings = CallSettings(task, job, bundle)
-        self._scope = Scope(load_defaults(task._defaults), self._settings.project, job.queue)
+        self._scope = Scope(load_defaults(attempt.call_defaults), self._settings.project, job.queue)
         self._requests = CallRequests(bundle, self._settings, repr(job.attempt) if has_named(job.needs) else "")
         self._ends = EndedCalls(
             lambda action, request: self._ask(CallEnds, request, action),
@@ -216,7 +217,7 @@ class TaskCaller:
         self._requests.note_made(key)
         for earlier in call.arguments.values():
             self._unused_waits.pop(earlier._key, None)
-        if all(task._is_wait for task in call.tasks):
+        if all(isinstance(task, WaitTask) for task in call.tasks):
             self._unused_waits[key] = None
 
     def cancel(self, key: str, *, is_dropped: bool = False) -> None:

@@ -5,8 +5,8 @@ import time
 from contextlib import suppress
 from functools import partial
 
+from meshflow.attempts.attempt import TaskAttempt
 from meshflow.errors import MeshflowError
-from meshflow.models.task import BaseTask
 from meshflow.processes.runner.node_link import NodeLink
 from meshflow.protocol.dependencies import decode
 from meshflow.protocol.folders import FIND_SERVER, OPEN_FOLDER, BoundFolder, Server, Ticket
@@ -45,7 +45,7 @@ def end_job(node: NodeLink) -> None:
             active.close()
 
 
-def can_start(task: BaseTask, node: NodeLink) -> bool:
+def can_start(attempt: TaskAttempt, node: NodeLink) -> bool:
     """Whether this host sees the folders of a task, or is now connected to their servers.
 
     Raises:
@@ -55,7 +55,7 @@ def can_start(task: BaseTask, node: NodeLink) -> bool:
     if active is None or active.sees_all:
         return True
     try:
-        for link in filter(None, [active.link(path) for path, _, _ in task._used_folders()]):
+        for link in filter(None, map(active.link, attempt.folders)):
             link.open(partial(_ticket, node, is_starting=True))
     except _ServerAway:
         return False

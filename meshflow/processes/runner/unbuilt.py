@@ -12,7 +12,7 @@ import sys
 from functools import cache
 from typing import Any
 
-from meshflow.processes.runner.cache_client import AttemptEnd
+from meshflow.attempts.attempt import AttemptEnd
 from meshflow.protocol.jobs import SingleJob
 from meshflow.protocol.outcomes import PLAIN
 from meshflow.protocol.profile import profile_of

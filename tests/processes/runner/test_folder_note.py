@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
+from meshflow.attempts.attempt import AttemptEnd
 from meshflow.ids import RunId
-from meshflow.processes.runner.cache_client import AttemptEnd
 from meshflow.processes.runner.folder_note import FolderCheck
 from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State

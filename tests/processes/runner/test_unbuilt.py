@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from meshflow.attempts.attempt import AttemptEnd
 from meshflow.processes.runner import unbuilt
-from meshflow.processes.runner.cache_client import AttemptEnd
 from meshflow.protocol.directives import Directives
 from meshflow.protocol.outcomes import PLAIN
 from meshflow.protocol.profile import Profile

@@ -1,10 +1,11 @@
-"""In a task process: the data that a task gets, and the rows into which a mapped task splits it."""
+"""The data that a task gets, and the rows into which a mapped task splits it."""
 
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import Any
 
+from meshflow.attempts.attempt import AttemptEnd
 from meshflow.errors import PickleFailed
 from meshflow.models.job_needs import RowNeeds
 from meshflow.models.task_data import (
@@ -18,7 +19,6 @@ from meshflow.models.task_data import (
 from meshflow.packing.datasets import dump_inline, load_data
 from meshflow.packing.rows import dump_rows, row_data
 from meshflow.pickling.buffers import LARGE_BYTES, OutOfBandPickle
-from meshflow.processes.runner.cache_client import AttemptEnd
 from meshflow.protocol.graph import AFTER_FILES_SLOT
 from meshflow.protocol.jobs import InstanceJob, SingleJob, TaskJob
 from meshflow.protocol.keys import value_key

@@ -1,0 +1,80 @@
+"""The host of an attempt in a task process (`attempts/host.py`)."""
+
+from functools import partial
+from typing import TYPE_CHECKING
+
+from meshflow.attempts.attempt import TaskAttempt
+from meshflow.attempts.recording_host import RecordingHost
+from meshflow.models import calling, task_context
+from meshflow.models.job_options import JobOptions
+from meshflow.models.option_table import RetryOn
+from meshflow.models.task import BaseTask
+from meshflow.models.task_data import MultiTaskData
+from meshflow.packing.datasets import dump_data
+from meshflow.processes.runner import limited, task_folders
+from meshflow.processes.runner.chains import Chain
+from meshflow.processes.runner.node_link import NodeLink, TaskClient
+from meshflow.processes.runner.reset import ProcessState
+from meshflow.protocol.jobs import SingleJob
+from meshflow.protocol.outcomes import Outcome
+from meshflow.system import process_group
+from meshflow.system.memory_file import MemoryFile
+from meshflow.system.shared_progress import HALT
+
+if TYPE_CHECKING:
+    from meshflow.processes.runner.task_caller import TaskCaller
+
+
+class NodeHost(RecordingHost, frozen=False, kw_only=True):
+    """For the attempt that its node knows by `number`."""
+
+    client: TaskClient
+    number: int
+    link: NodeLink
+    cells: memoryview | list[int]
+    process_state: ProcessState
+    chain: Chain | None
+
+    options: JobOptions | None = None
+    """Those of the task, as soon as its own code has begun."""
+    retry_on: RetryOn = None
+    caller: "TaskCaller | None" = None
+    """None: the task has called no task."""
+
+    def load_task(self, job: SingleJob, defined_as: str) -> BaseTask:
+        """Create the task anew. The path of its snapshot stays for the next task."""
+        task = RecordingHost.load_task(self, job, defined_as)
+        self.process_state.save_path()
+        return task
+
+    def begin(self, attempt: TaskAttempt) -> None:
+        """Wait until the rates of the task let it begin. Raises as `limited.announce`."""
+        self.options = attempt.task.job_options
+        self.retry_on = attempt.retry_on
+        process_group.awaits_checkpoints = attempt.job.is_resumable
+        if attempt.limit or attempt.job.needs:
+            limited.announce(attempt, self.client)
+        task_context.task_number = self.number
+        if attempt.may_call:
+            calling.make_caller = partial(self._make_caller, attempt)
+
+    def check_folders(self, record: bytes) -> Outcome:
+        """As `task_folders.check_attempt`."""
+        return task_folders.check_attempt(record)
+
+    def dump(self, attempt: TaskAttempt, result: MultiTaskData) -> bytes | MemoryFile:
+        """The pickled result. It is empty if the chain keeps it for its next task."""
+        keep = None
+        if self.chain and self.chain.has_next and not (self.is_cached or attempt.job.persist or self.caller):
+            keep = partial(self.chain.keep, attempt, result)
+        return dump_data(result, move_to=partial(self.link.result_file, attempt.job), keep=keep)
+
+    def is_interrupted(self) -> bool:
+        """Whether the node has told the task to end."""
+        return self.cells[HALT] == self.number
+
+    def _make_caller(self, attempt: TaskAttempt) -> "TaskCaller":
+        from meshflow.processes.runner.task_caller import TaskCaller  # Most tasks call none.
+
+        self.caller = TaskCaller(self.client, attempt)
+        return self.caller
