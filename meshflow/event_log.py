@@ -80,6 +80,6 @@ def _details(event: Event) -> list[str]:
         value = getattr(event, name)
         if isinstance(value, Member):
             details += [f"node={value.name or value.id}", f"address={value.address}"]
-        elif value != "" and name != "arguments":
+        elif value != "" and name not in ("arguments", "facts"):
             details.append(f"{name}={value}")
     return details

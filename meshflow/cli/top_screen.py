@@ -20,8 +20,7 @@ from meshflow.cli.terminal import wrap_text
 from meshflow.client.documents import Document
 from meshflow.errors import MeshflowError
 from meshflow.labels import label_of
-from meshflow.protocol.outcome_adapter import read_run_reason
-from meshflow.protocol.records import State
+from meshflow.protocol.outcomes import summary_of
 from meshflow.views.forecast import time_left
 
 _RUNS = ("RUN", "WORKFLOW", "ARGUMENTS", "STATE", "DONE", "NOW")
@@ -174,9 +173,7 @@ def _run_cells(run: Document, reason: str) -> list[str]:
     done = f"{counts['done']}/{counts['total']}"
     now = run.get("now") or {}
     end_at = now.get("likely_end_at") and datetime.fromisoformat(now["likely_end_at"]).timestamp()
-    summary = "; ".join(
-        filter(None, (time_left(end_at, time.time()), read_run_reason(State(run["state"]), reason).summary))
-    )
+    summary = "; ".join(filter(None, (time_left(end_at, time.time()), summary_of(reason))))
     return [
         run["id"][:_ID],
         run["name"],

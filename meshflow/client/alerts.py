@@ -24,6 +24,7 @@ from meshflow.core.notices import Notice, end_notice, may_be_late, pause_s
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.ids import RunId
 from meshflow.node.notifier import Notices, Notifier
+from meshflow.protocol.outcome_adapter import read_outcome
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import ListRuns, LoadRun
 from meshflow.session.connection.mesh import Mesh
@@ -154,7 +155,7 @@ class RunPoller:
         if is_cut:
             self._oldest_at = max(self._oldest_at, newest[-1].created_at)
         ended = sorted((each for each in found.values() if each.state.is_final), key=lambda each: each.ended_at or 0.0)
-        return [end_notice(each.run, each.name, each.state.value, each.reason, each.arguments) for each in ended]
+        return [end_notice(each.run, each.name, each.state.value, read_outcome(each), each.arguments) for each in ended]
 
     def waits(self, now: float) -> list[Notice]:
         """The new long waits of the runs that were open at the last call of `ends`. `now` is the wall clock time."""

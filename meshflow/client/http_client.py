@@ -26,7 +26,7 @@ from meshflow.ids import RunId
 from meshflow.jsonable import jsonable
 from meshflow.moved import names_of
 from meshflow.passwords import hide_passwords
-from meshflow.protocol.outcome_adapter import read_run_reason
+from meshflow.protocol.outcomes import summary_of
 from meshflow.protocol.records import RunRecord, State, Stop
 from meshflow.session.runs.handle import RunHandle
 from meshflow.session.runs.results import RunFailed
@@ -223,7 +223,7 @@ class PageRun(RunHandle):
         if task is None and dag is not None:
             return super().result(task, dag)
         if task is None and (state := self.wait()) is not State.COMPLETED:
-            why = read_run_reason(state, self._document["reason"] or "").summary
+            why = summary_of(self._document["reason"] or "")
             raise RunFailed(f"run {self.id} ended {state.value}" + (why and f": {why}"))
         query = "" if task is None else "?" + urlencode({"task": task if dag is None else f"{dag}/{task}"})
         return self._page.request(f"/runs/{self.id}/result{query}")["value"]

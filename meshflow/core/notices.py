@@ -13,7 +13,7 @@ from meshflow.ids import RunId
 from meshflow.labels import label_of, without_colors, without_secrets
 from meshflow.passwords import hide_passwords
 from meshflow.protocol.client_messages import Incident
-from meshflow.protocol.outcome_adapter import read_run_reason
+from meshflow.protocol.outcomes import Outcome
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import Pickled
 from meshflow.protocol.structs import Struct, field
@@ -64,10 +64,10 @@ class Notice(Struct):
 
 
 def end_notice(
-    run: RunId, workflow: str, state: str, reason: str, arguments: Mapping[str, object] | None = None
+    run: RunId, workflow: str, state: str, outcome: Outcome, arguments: Mapping[str, object] | None = None
 ) -> Notice:
     """The notice that a run has ended."""
-    outcome, redacted = read_run_reason(State(state), reason), _redact(arguments or {})
+    redacted = _redact(arguments or {})
     text = _format_line(f"{workflow} {state}", redacted, hide_passwords(outcome.summary))
     return Notice(text, run, workflow, state, hide_passwords(outcome.text), arguments=redacted)
 

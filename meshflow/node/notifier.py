@@ -29,6 +29,8 @@ from meshflow.core.reasons import format_names
 from meshflow.node.refusal import Refusal
 from meshflow.passwords import hide_passwords
 from meshflow.protocol.events import RunFinished
+from meshflow.protocol.outcome_adapter import read_outcome
+from meshflow.protocol.records import RunEnded, State
 from meshflow.protocol.structs import Struct, replace
 from meshflow.strict_json import dumps
 
@@ -87,7 +89,8 @@ class Notifier:
     def notify_end(self, event: RunFinished) -> None:
         """A workflow run has ended."""
         if self._channels:
-            self.send(end_notice(event.run, event.name, event.state, event.reason, event.arguments or {}))
+            outcome = read_outcome(RunEnded(State(event.state), event.reason, event.facts))
+            self.send(end_notice(event.run, event.name, event.state, outcome, event.arguments or {}))
 
     def send(self, notice: Notice) -> None:
         """Send a notice, if its state was asked for."""

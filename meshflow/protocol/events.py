@@ -5,6 +5,7 @@ Events of runs are not here: they are the entries of a run's log (`records.py`).
 
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.member import Member
+from meshflow.protocol.outcomes import OutcomeFacts
 from meshflow.protocol.structs import Struct
 
 
@@ -85,6 +86,8 @@ class RunFinished(Struct):
     """The name of the workflow; empty for a dag run."""
     arguments: dict[str, object] | None = None
     """Those of a workflow run, for notices. They are not logged."""
+    facts: OutcomeFacts | None = None
+    """With `reason`, the outcome of a workflow run. They are not logged either."""
 
 
 class JobRequeued(Struct):

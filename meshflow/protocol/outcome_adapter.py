@@ -1,22 +1,25 @@
-"""Writes outcomes into messages and log entries, and reads them back. No other module takes a `reason` apart.
+"""Writes outcomes into messages, log entries and run records, and reads them back. No other module takes a `reason`
+apart.
 
-Up to stored format 13, an outcome was only the text `reason` and a few flags. The text is still there, and
-the typed part travels beside it, as `OutcomeFacts`:
+Up to stored format 13 (in run records: 18), an outcome was only the text `reason` and a few flags. The text is still
+there, and the typed part travels beside it, as `OutcomeFacts`:
 
     reason      the summary, the lines of the details, and one line for each note
-    facts       cause, error, notes and task; None: the outcome is `PLAIN`, or the log is older
+    facts       cause, error, notes and task; None: the outcome is `PLAIN`, or the writer is older
 
 Invariants:
 1. With facts, no word of the text influences the outcome.
 2. Without facts, they are inferred from the phrases of version 0.3.0. The phrases in this module are a stored format:
    they do not change when a message is reworded.
-3. A line of the details that looks like a note is escaped. So the notes are unambiguous even in a `RunRecord`, which
-   has only the text.
+3. A line of the details that looks like a note is escaped. So the notes are unambiguous even after an older node
+   has dropped the facts.
 """
 
 import re
+import zlib
 from typing import TypeVar
 
+from meshflow.ids import RunId
 from meshflow.protocol.messages import Finished
 from meshflow.protocol.outcomes import (
     MAX_LINE_CHARS,
@@ -27,13 +30,16 @@ from meshflow.protocol.outcomes import (
     Note,
     Outcome,
     OutcomeFacts,
+    RecordedFacts,
     Topic,
 )
-from meshflow.protocol.records import DagEnded, RunEnded, RunRecord, State, StopAsked, TaskEnded
+from meshflow.protocol.records import DagEnded, RunEnded, RunRecord, State, Stop, StopAsked, TaskEnded
+from meshflow.protocol.requests import AskStop, UpdateRun
 from meshflow.protocol.structs import from_line, replace, to_line
 
 Carrier = Finished | TaskEnded | StopAsked | DagEnded | RunEnded
 C = TypeVar("C", bound=Carrier)
+R = TypeVar("R", RunRecord, UpdateRun)
 
 _NOTE_STARTS = {
     Topic.FAILED_CALLS: "note: some calls have raised ",
@@ -87,13 +93,17 @@ def with_outcome(carrier: C, outcome: Outcome) -> C:
 
 def read_outcome(carrier: Carrier | RunRecord) -> Outcome:
     """The outcome in a report, a log entry or a record of any version."""
-    if not isinstance(carrier, RunRecord) and carrier.facts is not None:
-        return _join(carrier.facts, _decode_reason(carrier.reason)[0])
+    facts = _facts_for(carrier.reason, carrier._facts) if isinstance(carrier, RunRecord) else carrier.facts
+    if facts is not None:
+        return _join(facts, _decode_reason(carrier.reason)[0])
     if not carrier.reason and carrier.state is State.COMPLETED:
         return PLAIN
     if isinstance(carrier, Finished | TaskEnded):
         return _infer_attempt(carrier)
-    return read_run_reason(carrier.state, carrier.reason)
+    outcome = _infer_run(carrier.state, carrier.reason)
+    if isinstance(carrier, RunRecord) and carrier.parent is None and carrier.state in (State.STOPPED, State.CANCELLED):
+        return replace(outcome, cause=Cause.STOP_REQUESTED, task="")  # The text is the user's.
+    return outcome
 
 
 def encode_reason(outcome: Outcome) -> str:
@@ -134,6 +144,40 @@ def _facts(outcome: Outcome) -> OutcomeFacts:
 
 def _join(facts: OutcomeFacts, text: str, details: str = "") -> Outcome:
     return Outcome(facts.cause, text, details, facts.error, facts.notes, facts.task, facts.input_digest)
+
+
+# --- run records ---
+
+
+def with_end(target: R, end: RunEnded) -> R:
+    """The record, or the update of a record, with the state and the outcome of this end."""
+    facts = None if end.facts is None else RecordedFacts(end.facts, _checksum(end.reason))
+    if isinstance(target, RunRecord):
+        return replace(target, state=end.state, reason=end.reason, _facts=facts)
+    return replace(target, state=end.state, reason=end.reason, facts=facts)
+
+
+def stop_request(dag_run: RunId, stop: Stop, outcome: Outcome) -> AskStop:
+    """The request by which a workflow run ends one of its dag runs early."""
+    reason = encode_reason(outcome)
+    return AskStop(dag_run, stop, reason, facts=RecordedFacts(_facts(outcome), _checksum(reason)))
+
+
+def read_stop(record: RunRecord) -> Outcome:
+    """Why the run was asked to end early. Only users ask this of a workflow run, and the text is theirs."""
+    if record.parent is None:
+        return Outcome(Cause.STOP_REQUESTED, record.stop_reason)
+    facts = _facts_for(record.stop_reason, record._stop_facts)
+    return read_outcome(StopAsked(record.stop, State.STOPPED, record.stop_reason, facts=facts))
+
+
+def _facts_for(text: str, recorded: RecordedFacts | None) -> OutcomeFacts | None:
+    return recorded.facts if recorded is not None and recorded.text_checksum == _checksum(text) else None
+
+
+def _checksum(text: str) -> int:
+    """Of the text as stores keep it, with lone surrogates escaped."""
+    return zlib.crc32(text.encode("utf-8", "backslashreplace"))
 
 
 # --- signals from a dag run to its workflow run ---
@@ -206,7 +250,7 @@ _REFUSAL = (
 )
 
 
-def read_run_reason(state: State, reason: str) -> Outcome:
+def _infer_run(state: State, reason: str) -> Outcome:
     """The outcome of a run of which only the text is known."""
     text, notes = _decode_reason(reason)
     if culprit := re.match(_CULPRIT, text):

@@ -19,7 +19,7 @@ class Cause(Enum):
     NONE = "none"
     """The work has completed normally, or has not ended yet."""
     UNKNOWN = "unknown"
-    """The cause is from a later release, or an earlier release has not recorded it."""
+    """No other cause applies, the cause is from a later release, or an earlier release has not recorded it."""
 
     # An earlier result was used.
     CACHED = "cached"
@@ -230,6 +230,11 @@ class Outcome(Struct):
 PLAIN = Outcome(Cause.NONE)
 
 
+def summary_of(text: str) -> str:
+    """The summary in an `Outcome.text`, for readers of JSON output."""
+    return text.partition("\n")[0]
+
+
 class OutcomeFacts(Struct, tag=162, gc=False):
     """An outcome without its text. Messages and log entries have the text in `reason`,
     so a traceback is sent and stored only once. `outcome_adapter.py` joins the two parts."""
@@ -239,3 +244,11 @@ class OutcomeFacts(Struct, tag=162, gc=False):
     notes: tuple[Note, ...] = ()
     task: str = ""
     input_digest: str = ""
+
+
+class RecordedFacts(Struct, tag=169, gc=False):
+    """The facts for a text in a run record. Version 0.4.0 replaces the text and leaves the facts in the store, so they
+    count only beside the text with this checksum."""
+
+    facts: OutcomeFacts
+    text_checksum: int

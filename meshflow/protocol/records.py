@@ -10,7 +10,7 @@ from enum import Enum
 
 from meshflow.ids import NO_NODE, NodeId, RunId
 from meshflow.protocol.inbox import SentValue, ValueWait
-from meshflow.protocol.outcomes import Note, OutcomeFacts
+from meshflow.protocol.outcomes import Note, OutcomeFacts, RecordedFacts
 from meshflow.protocol.structs import Struct, field, untag
 
 
@@ -179,6 +179,10 @@ class RunRecord(Struct, tag=69):
     """The user who has asked for `stop`; empty: unknown, or no user."""
     paused_by: str = ""
     """The user who has set `paused_at`."""
+    _facts: RecordedFacts | None = None
+    """With `reason`, the outcome (`outcome_adapter.read_outcome`)."""
+    _stop_facts: RecordedFacts | None = None
+    """With `stop_reason`, why a dag run must end early (`outcome_adapter.read_stop`)."""
 
 
 class Claimed(Struct, tag=60):

@@ -11,6 +11,7 @@ a dict of str to native value, or `Pickled`. Users can read all of these with a 
 from enum import IntEnum
 
 from meshflow.ids import NodeId, RunId
+from meshflow.protocol.outcomes import RecordedFacts
 from meshflow.protocol.records import Batch, RunRecord, State, Stop
 from meshflow.protocol.structs import Struct
 
@@ -86,6 +87,7 @@ class UpdateRun(Struct, tag=93):
     ended_at: float | None = None
     total: int | None = None
     done: int | None = None
+    facts: RecordedFacts | None = None
 
 
 class AskStop(Struct, tag=94):
@@ -97,6 +99,8 @@ class AskStop(Struct, tag=94):
     reason: str
     user: str = ""
     """Becomes `stopped_by`, whenever the reason is stored."""
+    facts: RecordedFacts | None = None
+    """Becomes `_stop_facts`, whenever the reason is stored."""
 
 
 class PauseRun(Struct, tag=118):

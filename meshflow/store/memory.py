@@ -239,6 +239,7 @@ class MemoryStore:
             ended_at=record.ended_at if request.ended_at is None else request.ended_at,
             total=record.total if request.total is None else request.total,
             done=record.done if request.done is None else request.done,
+            _facts=record._facts if request.facts is None else request.facts,
         )
         return True
 
@@ -255,7 +256,11 @@ class MemoryStore:
             return False
         if record.stop.value in outranked_by(request.stop):
             self._runs[request.run] = replace(
-                record, stop=request.stop, stop_reason=request.reason, stopped_by=request.user
+                record,
+                stop=request.stop,
+                stop_reason=request.reason,
+                stopped_by=request.user,
+                _stop_facts=request.facts,
             )
         return True
 

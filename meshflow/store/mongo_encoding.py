@@ -17,6 +17,7 @@ from typing import Any
 from bson import ObjectId
 
 from meshflow.protocol import wire
+from meshflow.protocol.outcomes import RecordedFacts
 from meshflow.protocol.records import RunRecord, State, Stop
 from meshflow.protocol.requests import Pickled, UpdateRun
 from meshflow.protocol.structs import replace
@@ -157,6 +158,9 @@ def decode_run(doc: Bson) -> RunRecord:
     changes |= {"state": State(doc["state"]), "stop": Stop(doc["stop"])}
     if "stopped_by" in doc:
         changes["stopped_by"] = doc["stopped_by"]
+    for name in ("_facts", "_stop_facts"):
+        if name in doc:
+            changes[name] = doc[name] and wire.decode(RecordedFacts, doc[name])
     return replace(as_read(wire.decode(RunRecord, doc["created"])), **changes)
 
 
@@ -165,4 +169,5 @@ def run_changes(request: UpdateRun) -> Bson:
     values = {name: getattr(request, name) for name in ("epoch", "owner", "ended_at", "total", "done")}
     values["state"] = request.state and request.state.value
     values["reason"] = request.reason and escape_surrogates(request.reason)
+    values["_facts"] = request.facts and wire.encode(request.facts)
     return {name: value for name, value in values.items() if value is not None}

@@ -327,8 +327,9 @@ class MongoRequests:
     def _ask_stop(self, request: AskStop) -> bool:
         query = {"_id": request.run, "state": {"$in": list(OPEN_STATES)}}
         lower = {"stop": {"$in": list(outranked_by(request.stop))}}
-        stop_fields = {"stop": request.stop.value, "stop_reason": escape_surrogates(request.reason)}
+        stop_fields: Bson = {"stop": request.stop.value, "stop_reason": escape_surrogates(request.reason)}
         stop_fields["stopped_by"] = escape_surrogates(request.user)
+        stop_fields["_stop_facts"] = request.facts and wire.encode(request.facts)
         if self._runs.update({**query, **lower}, {"$set": stop_fields, **TOUCH}):
             return True
         return self._runs.update(query, TOUCH)

@@ -429,7 +429,7 @@ class _Session(Statements):
         return tuple([each for each in found if not is_waiting(each.start_at, each.stop.value, each.owner, until)])
 
     def _update(self, request: UpdateRun) -> bool:
-        return self._change(
+        is_changed = self._change(
             _UPDATE_RUN,
             *(
                 request.epoch,
@@ -439,6 +439,17 @@ class _Session(Statements):
             *(request.owner, request.started_at, request.ended_at, request.total, request.done),
             *(request.run, request.epoch),
         )
+        if is_changed and request.facts is not None:
+            self._set_encoded(request.run, _facts=request.facts)
+        return is_changed
+
+    def _set_encoded(self, run: RunId, **fields: object) -> None:
+        """Set fields that have no column, and are only in the encoded record."""
+        ((created,),) = self._select("SELECT created FROM runs WHERE run = ?", run)
+        record = wire.decode(RunRecord, created)
+        changed = replace(record, **fields)
+        if changed != record:
+            self._change("UPDATE runs SET created = ? WHERE run = ?", wire.encode(changed), run)
 
     def _pause(self, request: PauseRun) -> bool:
         """The time is in the encoded record. With a new column, nodes of version 0.1.0 could not share the file."""
@@ -454,11 +465,8 @@ class _Session(Statements):
             f" AND stop IN ({', '.join('?' * len(lower))})",
             *(request.stop.value, escape_surrogates(request.reason), request.run, *lower),
         )
-        if is_changed:  # The user is in the encoded record, like the time of a pause.
-            ((created,),) = self._select("SELECT created FROM runs WHERE run = ?", request.run)
-            if (record := wire.decode(RunRecord, created)).stopped_by != request.user:
-                changed = wire.encode(replace(record, stopped_by=request.user))
-                self._change("UPDATE runs SET created = ? WHERE run = ?", changed, request.run)
+        if is_changed:
+            self._set_encoded(request.run, stopped_by=request.user, _stop_facts=request.facts)
         return is_changed or bool(self._select(f"SELECT 1 FROM runs WHERE run = ? AND {IS_OPEN}", request.run))
 
     # --- log, output, nodes ---

@@ -30,7 +30,11 @@ from meshflow.protocol.noted_adapter import (
     CallChange,
     read_noted,
 )
-from meshflow.protocol.outcome_adapter import encode_reason, read_outcome
+from meshflow.protocol.outcome_adapter import (
+    encode_reason,
+    read_outcome,
+    read_stop,
+)
 from meshflow.protocol.outcomes import PLAIN, Cause, Note, Outcome, Topic
 from meshflow.protocol.records import (
     Batch,
@@ -225,7 +229,7 @@ class RunView:
         self._keep_going = record.keep_going
         self.user, self.stopped_by, self.paused_by = record.user, record.stopped_by, record.paused_by
         if record.stop is not Stop.NONE and self.stopping is None:
-            self.stopping = Stopping(Outcome(Cause.STOP_REQUESTED, record.stop_reason), None)
+            self.stopping = Stopping(read_stop(record), None)
         if not is_new:
             return []
         reason = "" if self.retry_of is None else f"a retry of {self.retry_of}; tasks reused: {self.reused}"

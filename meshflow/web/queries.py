@@ -211,7 +211,15 @@ def _list_item(context: QueryContext, record: RunRecord, summary: RunSummary) ->
     outline = {"summary": sanitize(read_outcome(record)).summary}
     with suppress(Exception):
         return run_document(record, context.client.mesh.node_name, summary) | outline
-    bare = RunRecord(record.run, record.name, record.workflow, record.queue, state=record.state, reason=record.reason)
+    bare = RunRecord(
+        record.run,
+        record.name,
+        record.workflow,
+        record.queue,
+        state=record.state,
+        reason=record.reason,
+        _facts=record._facts,
+    )
     return run_document(bare) | outline
 
 

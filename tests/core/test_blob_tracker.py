@@ -9,6 +9,7 @@ from meshflow.protocol.blob_messages import BlobsDone, BlobsWanted
 from meshflow.protocol.effects import Effect, Send
 from meshflow.protocol.jobs import Job
 from meshflow.protocol.messages import Finished, Message, Returned
+from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import RunEnded, State, Stop, TaskEnded, TasksQueued, Value, ValuesLost
 from tests.core.builders import ANN, BOB, ME, RUN, attempt, dag, finished, member, typed
 from tests.core.driven import DrivenDag
@@ -132,7 +133,7 @@ def test_failed_run_ends_only_after_blobs_for_retry_are_stored() -> None:
 def test_dead_or_silent_blob_holder_does_not_block_run_end() -> None:
     gone, silent = (driven("a b", "a>b", keep_s=60.0) for _ in range(2))
     for run in (gone, silent):
-        run.owner.ask_stop(Stop.STOP, "enough")
+        run.owner.ask_stop(Stop.STOP, Outcome(Cause.STOP_REQUESTED, "enough"))
         run.write()
         assert run.fold.ended is None
     gone.dispatcher.set_members([member(ME)])

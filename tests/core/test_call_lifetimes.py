@@ -8,6 +8,7 @@ from meshflow.protocol.effects import Send
 from meshflow.protocol.inbox import SentValue, inbox_of
 from meshflow.protocol.keys import attempt_key
 from meshflow.protocol.messages import Signal
+from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import Batch, Noted, State, Stop, Value
 from meshflow.protocol.task_calls import CALL, CallEnds, CallStarted, ReadEnds
 from tests.core.builders import ANN, RUN, attempt, finished
@@ -68,7 +69,7 @@ def test_only_cleanups_outlive_their_caller():
 
 def test_a_stopping_run_lets_calls_finish_and_admits_only_cleanups():
     run = running(call("running"))
-    run.owner.ask_stop(Stop.STOP, "enough")
+    run.owner.ask_stop(Stop.STOP, Outcome(Cause.STOP_REQUESTED, "enough"))
     run.ask(ROOT, call("late"))
     run.ask(ROOT, call("finally", is_cleanup=True))
     run.end(ROOT)

@@ -13,6 +13,7 @@ from meshflow.protocol.effects import Emit, Send
 from meshflow.protocol.events import ResultDiscarded
 from meshflow.protocol.jobs import InstanceJob
 from meshflow.protocol.messages import Cancel, Completed, Returned
+from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State, Stop, TaskEnded, TaskStarted, Value, ValuesLost
 from tests.core.builders import ANN, BOB, RUN, attempt, dag, ended, finished, member, task
 from tests.core.driven import DrivenDag
@@ -176,7 +177,7 @@ def stopped_during_chain(how):
     driven.hand_out(0)
     driven.hand_out(3, to=BOB)
     if isinstance(how, Stop):
-        driven.owner.ask_stop(how, "enough")
+        driven.owner.ask_stop(how, Outcome(Cause.STOP_REQUESTED, "enough"))
     driven.report(finished(attempt(3), State.COMPLETED if isinstance(how, Stop) else how), by=BOB)
     return driven
 
@@ -210,7 +211,7 @@ def test_stop_does_not_start_a_chained_task_whose_parent_has_moved_to_another_no
     driven.hand_out(0)
     driven.report(Returned(attempt(0)))
     driven.hand_out(0, to=BOB)
-    driven.owner.ask_stop(Stop.STOP, "enough")
+    driven.owner.ask_stop(Stop.STOP, Outcome(Cause.STOP_REQUESTED, "enough"))
     assert driven.fold.states == [State.RUNNING, State.STOPPED]
 
 
@@ -283,7 +284,7 @@ def test_stop_does_not_make_a_result_count_whose_further_input_was_lost() -> Non
     driven = with_dark_frame()
     driven.hand_out(0)
     driven.owner.scheduler.record(ValuesLost((3,)))
-    driven.owner.ask_stop(Stop.STOP, "enough")
+    driven.owner.ask_stop(Stop.STOP, Outcome(Cause.STOP_REQUESTED, "enough"))
     driven.report(done(0, 1, 2))
     assert driven.fold.states[:3] == [State.COMPLETED, State.STOPPED, State.STOPPED]
 

@@ -16,6 +16,8 @@ from meshflow.protocol.events import StoreProblem
 from meshflow.protocol.graph import DagDefinition, WorkflowSpec
 from meshflow.protocol.member import Member, Status
 from meshflow.protocol.messages import RunOpen
+from meshflow.protocol.outcome_adapter import with_end, with_outcome
+from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import Batch, Claimed, Entry, Noted, RunEnded, RunRecord, State, Stop
 from meshflow.protocol.requests import Append, GetBlob, LoadRun, ReadLog, RegisterNode, UpdateRun
 from meshflow.version import BUILD
@@ -262,9 +264,10 @@ def test_stale_record_of_ended_run_is_repaired_from_log() -> None:
 @pytest.mark.parametrize(("blob", "why"), [(None, f"run {WF} has no definition in the store"), (b"broken", "nonsense")])
 def test_run_with_missing_or_invalid_definition_fails(blob: bytes | None, why: str) -> None:
     reason = f"it cannot run: {why}"
+    end = with_outcome(RunEnded(State.FAILED), Outcome(Cause.UNKNOWN, reason))
     assert reading_all(blob=blob) == [
         Emit(StoreProblem(f"run {WF} has failed: {reason}")),
-        Ask(2, (UpdateRun(WF, 0, State.FAILED, reason, ended_at=WALL),)),
+        Ask(2, (with_end(UpdateRun(WF, 0, ended_at=WALL), end),)),
     ]
 
 

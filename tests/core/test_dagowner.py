@@ -15,6 +15,8 @@ from meshflow.protocol.effects import Ask, Emit, Send
 from meshflow.protocol.events import JobRequeued, ResultDiscarded
 from meshflow.protocol.jobs import Input, TaskJob
 from meshflow.protocol.messages import Cancel, Output, Owned, ReportsAck, Returned, Stopping, Work
+from meshflow.protocol.outcome_adapter import with_outcome
+from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import (
     Noted,
     RunEnded,
@@ -583,22 +585,25 @@ def test_stop_ends_queued_tasks_and_notifies_nodes_of_running_ones() -> None:
     driven.hand_out(0)
     driven.owner.wake(0.0)
     driven.owner.scheduler.requeue((1, 2))
-    assert driven.owner.ask_stop(Stop.STOP, "enough") == [Send(ANN, Stopping(RUN))]
+    assert driven.owner.ask_stop(Stop.STOP, Outcome(Cause.STOP_REQUESTED, "enough")) == [Send(ANN, Stopping(RUN))]
     assert driven.dispatcher.waiting == {}
     stopped = [typed(TaskEnded(each, 0, State.STOPPED, reason="not started: enough")) for each in (1, 2)]
-    assert driven.write().entries == [StopAsked(Stop.STOP, State.STOPPED, "enough"), *stopped]
-    assert driven.owner.ask_stop(Stop.STOP, "really") == []
+    asked = with_outcome(StopAsked(Stop.STOP, State.STOPPED, ""), Outcome(Cause.STOP_REQUESTED, "enough"))
+    assert driven.write().entries == [asked, *stopped]
+    assert driven.owner.ask_stop(Stop.STOP, Outcome(Cause.STOP_REQUESTED, "really")) == []
     driven.report(finished(attempt(0)))
     assert driven.write().entries[-1] == typed(RunEnded(State.STOPPED, "enough"))
-    assert driven.owner.ask_stop(Stop.CANCEL, "too late") == []
+    assert driven.owner.ask_stop(Stop.CANCEL, Outcome(Cause.STOP_REQUESTED, "too late")) == []
 
 
 def test_cancel_ends_running_tasks_even_after_stop() -> None:
     driven = DrivenDag(dag("a b"))
     driven.hand_out(0, 1)
-    driven.owner.ask_stop(Stop.STOP, "enough")
-    assert driven.owner.ask_stop(Stop.CANCEL, "at once") == cancelled(attempt(0), attempt(1))
-    assert driven.owner.ask_stop(Stop.STOP, "enough") == []
+    driven.owner.ask_stop(Stop.STOP, Outcome(Cause.STOP_REQUESTED, "enough"))
+    assert driven.owner.ask_stop(Stop.CANCEL, Outcome(Cause.STOP_REQUESTED, "at once")) == cancelled(
+        attempt(0), attempt(1)
+    )
+    assert driven.owner.ask_stop(Stop.STOP, Outcome(Cause.STOP_REQUESTED, "enough")) == []
     driven.report(finished(attempt(0), State.FAILED, reason="killed"), finished(attempt(1)))
     assert driven.fold.states == [State.CANCELLED, State.COMPLETED]
     assert driven.write().entries[-1] == typed(RunEnded(State.CANCELLED, "at once"))
@@ -614,7 +619,7 @@ def test_a_run_that_was_stopped_before_it_began_hands_nothing_out() -> None:
 def test_job_returned_unstarted_during_cancel_is_not_requeued() -> None:
     driven = DrivenDag(dag("a b"))
     driven.hand_out(0, 1)
-    driven.owner.ask_stop(Stop.CANCEL, "at once")
+    driven.owner.ask_stop(Stop.CANCEL, Outcome(Cause.STOP_REQUESTED, "at once"))
     driven.write()
     driven.report(Returned(attempt(0)))
     assert driven.write().entries == [
@@ -637,7 +642,7 @@ def test_stale_attempt_is_not_cancelled_if_log_write_is_rejected() -> None:
 def test_cancel_is_resent_whenever_node_lists_the_attempt() -> None:
     driven = DrivenDag(dag("a"))
     driven.hand_out(0)
-    driven.owner.ask_stop(Stop.CANCEL, "at once")
+    driven.owner.ask_stop(Stop.CANCEL, Outcome(Cause.STOP_REQUESTED, "at once"))
     assert driven.owner.liveness.on_holding(ANN, [attempt(0)], 0.5) == cancelled(attempt(0))
     assert driven.owner.liveness.on_holding(BOB, [], 0.5) == []
 
@@ -645,7 +650,7 @@ def test_cancel_is_resent_whenever_node_lists_the_attempt() -> None:
 def test_an_attempt_that_is_lost_while_the_run_stops_is_not_queued_again() -> None:
     driven = DrivenDag(dag("a b"))
     driven.hand_out(0, 1)
-    driven.owner.ask_stop(Stop.STOP, "enough")
+    driven.owner.ask_stop(Stop.STOP, Outcome(Cause.STOP_REQUESTED, "enough"))
     driven.owner.liveness.node_gone(ANN)
     assert driven.fold.states == [State.STOPPED, State.STOPPED]
     assert driven.queued() == []
@@ -654,7 +659,7 @@ def test_an_attempt_that_is_lost_while_the_run_stops_is_not_queued_again() -> No
 def test_a_failure_while_the_run_stops_is_not_tried_again_and_fails_the_run() -> None:
     driven = DrivenDag(dag("a b", "", task("a", retries=5)))
     driven.hand_out(0, 1)
-    driven.owner.ask_stop(Stop.STOP, "enough")
+    driven.owner.ask_stop(Stop.STOP, Outcome(Cause.STOP_REQUESTED, "enough"))
     driven.report(finished(attempt(0), State.FAILED, reason="broken"))
     assert driven.fold.states[0] is State.FAILED
     assert ending(driven.fold) == (State.FAILED, "task 'a' failed: broken")
@@ -670,7 +675,7 @@ def test_task_failure_sends_stop_to_nodes_running_its_siblings() -> None:
 def test_task_that_stops_itself_after_cancel_counts_as_cancelled() -> None:
     driven = DrivenDag(dag("a"))
     driven.hand_out(0)
-    driven.owner.ask_stop(Stop.CANCEL, "at once")
+    driven.owner.ask_stop(Stop.CANCEL, Outcome(Cause.STOP_REQUESTED, "at once"))
     driven.report(finished(attempt(0), State.STOPPED, reason="asked to stop"))
     assert driven.fold.states == [State.CANCELLED]
 
@@ -829,5 +834,5 @@ def test_a_stopped_run_leaves_nothing_in_the_queue_however_many_tasks_waited() -
     driven = DrivenDag(dag(" ".join(f"t{number}" for number in range(10_000))))
     driven.begin()
     assert driven.dispatcher.waiting == {"task": 10_000}
-    driven.owner.ask_stop(Stop.STOP, "enough")
+    driven.owner.ask_stop(Stop.STOP, Outcome(Cause.STOP_REQUESTED, "enough"))
     assert driven.dispatcher.waiting == {}

@@ -10,6 +10,7 @@ from meshflow.protocol.effects import Send
 from meshflow.protocol.graph import DagSpec, check
 from meshflow.protocol.jobs import Input, Job
 from meshflow.protocol.messages import Finished, Work
+from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import Entry, State, Stop, StopAsked, TaskEnded, TasksQueued, Value
 from tests.core.builders import ANN, attempt, dag, ended, ending, finished, started, task
 from tests.core.driven import DrivenDag, asked
@@ -181,7 +182,7 @@ def test_at_most_once_instance_is_logged_before_dispatch() -> None:
 def test_stopping_run_creates_no_instances() -> None:
     given = driven()
     given.hand_out(FIT)
-    given.owner.ask_stop(Stop.STOP, "enough")
+    given.owner.ask_stop(Stop.STOP, Outcome(Cause.STOP_REQUESTED, "enough"))
     given.report(reported())
     (end,) = [each for each in given.write().entries if isinstance(each, TaskEnded) and each.task == FIT]
     assert (end.state, end.rows) == (State.COMPLETED, None)

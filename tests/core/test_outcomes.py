@@ -12,14 +12,19 @@ from meshflow.protocol.outcome_adapter import (
     encode_reason,
     read_outcome,
     read_signal_outcome,
+    read_stop,
     signal_arguments,
+    stop_request,
+    with_end,
     with_outcome,
 )
 from meshflow.protocol.outcomes import PLAIN, Cause, ErrorInfo, ErrorKind, Note, Outcome, Topic
 from meshflow.protocol.records import RunEnded, RunRecord, State, Stop, StopAsked, TaskEnded
+from meshflow.protocol.structs import replace
 from tests.core.builders import dag, ended, finished
 
 ATTEMPT = Attempt(RunId("run"), 0, 1, 1)
+DAG_RECORD = RunRecord(RunId("run/d:1"), "d:1", "w", "q", RunId("run"))
 FAKE_NOTE = "note: --only has left out tasks of a"
 MISLEADING = [
     "cached",
@@ -41,6 +46,22 @@ def test_an_outcome_is_read_as_it_was_written_whatever_its_text(text: str) -> No
             assert read_outcome(wire.decode(type(carrier), wire.encode(with_outcome(carrier, outcome)))) == outcome
         arguments = signal_arguments(with_outcome(RunEnded(State.FAILED), outcome))
         assert read_signal_outcome(State.FAILED, arguments) == outcome
+        assert read_outcome(with_end(DAG_RECORD, with_outcome(RunEnded(State.FAILED), outcome))) == outcome
+        request = stop_request(DAG_RECORD.run, Stop.STOP, outcome)
+        assert read_stop(replace(DAG_RECORD, stop_reason=request.reason, _stop_facts=request.facts)) == outcome
+
+
+@pytest.mark.parametrize("text", MISLEADING)
+def test_the_reason_that_a_user_gives_for_a_stop_is_only_text(text: str) -> None:
+    assert read_stop(replace(DAG_RECORD, parent=None, stop_reason=text)) == Outcome(Cause.STOP_REQUESTED, text)
+    without_facts = replace(DAG_RECORD, parent=None, state=State.STOPPED, reason=text)
+    assert read_outcome(without_facts).cause is Cause.STOP_REQUESTED
+
+
+def test_facts_do_not_count_after_an_older_version_has_replaced_their_text() -> None:
+    request = stop_request(DAG_RECORD.run, Stop.STOP, Outcome(Cause.TASK_FAILED, "it failed", task="a"))
+    record = replace(DAG_RECORD, stop=Stop.CANCEL, stop_reason="enough", _stop_facts=request.facts)
+    assert read_stop(record) == Outcome(Cause.STOP_REQUESTED, "enough")
 
 
 @pytest.mark.parametrize("text", MISLEADING)

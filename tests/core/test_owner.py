@@ -12,6 +12,8 @@ from meshflow.protocol.asks import DagCreation, LogAppend, RecordRepair, RunClos
 from meshflow.protocol.events import RunClaimed, RunFinished, RunLost, StoreProblem
 from meshflow.protocol.keys import call_key
 from meshflow.protocol.messages import Cancel, Offer, Owned, Reports, ReportsAck, RunOpen, Signal, SignalAnswer
+from meshflow.protocol.outcome_adapter import read_outcome
+from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import (
     Batch,
     Claimed,
@@ -348,6 +350,17 @@ def test_stop_in_run_record_stops_locally_owned_run() -> None:
     owning.settle(now=3.0)
     assert typed(StopAsked(Stop.STOP, State.STOPPED, "enough")) in owning.log(WF)
     assert [owning.record(run).state for run in (RUN, WF)] == [State.STOPPED, State.STOPPED]
+
+
+def test_reason_of_a_stop_that_imitates_a_failure_blames_no_task() -> None:
+    owning = driving()
+    reason = "task 'a' failed: says the user\nnote: --only has left out tasks of a"
+    owning.store.perform([AskStop(WF, Stop.STOP, reason)])
+    owning.do(owning.runs.run_open(NodeId("client"), WF))
+    owning.settle()
+    owning.settle(now=3.0)
+    for run in (RUN, WF):
+        assert read_outcome(owning.record(run)) == Outcome(Cause.STOP_REQUESTED, reason)
 
 
 # --- when and how much ---

@@ -8,9 +8,11 @@ import pytest
 
 from meshflow.core.reasons import CODES, Dag, Node, Reason, Stopping, failures, of_run, of_task, of_tasks, sentences
 from meshflow.ids import RunId
-from meshflow.protocol.outcome_adapter import read_run_reason
+from meshflow.protocol.outcome_adapter import (
+    read_outcome,
+)
 from meshflow.protocol.outcomes import PLAIN, Cause, Outcome
-from meshflow.protocol.records import State
+from meshflow.protocol.records import RunEnded, State
 from meshflow.protocol.waits import Mismatch, PassedOver, TaskState, Waits, pack_states
 from meshflow.views.run import DagView, RunView, TaskView
 from tests.core.builders import dag
@@ -110,7 +112,9 @@ def test_each_state_of_a_run_has_a_reason() -> None:
     assert (later.code, later.until) == ("scheduled_later", 5000.0)
     assert codes(of_run(a_run(state=State.RUNNING), [IDLE], NOW, "disk full")) == ("store_unreachable", [])
     assert codes(of_run(a_run(state=State.COMPLETED), [], NOW)) == ("completed", [])
-    assert codes(of_run(a_run(state=State.CANCELLED, outcome=read_run_reason(State.CANCELLED, "enough")), [], NOW)) == (
+    assert codes(
+        of_run(a_run(state=State.CANCELLED, outcome=read_outcome(RunEnded(State.CANCELLED, "enough"))), [], NOW)
+    ) == (
         "ended_early",
         [],
     )
@@ -133,7 +137,9 @@ def test_a_run_that_failed_names_the_task() -> None:
     part = DagView(RunId(f"{'1' * 24}/d:1"), "d:1", "d", "dag", State.FAILED)
     part.tasks = [waiting(state=State.FAILED, reason="ValueError: no"), waiting(state=State.STOPPED)]
     reason = of_run(
-        a_run(state=State.FAILED, outcome=read_run_reason(State.FAILED, "task 'fit' failed"), dags={"d:1": part}),
+        a_run(
+            state=State.FAILED, outcome=read_outcome(RunEnded(State.FAILED, "task 'fit' failed")), dags={"d:1": part}
+        ),
         [],
         NOW,
     )

@@ -13,7 +13,10 @@ from meshflow.protocol.effects import Ask, Effect, Send
 from meshflow.protocol.graph import DagSpec
 from meshflow.protocol.keys import call_key, own_key, start_key
 from meshflow.protocol.messages import Signal, SignalAnswer, Stopping
-from meshflow.protocol.outcome_adapter import signal_arguments
+from meshflow.protocol.outcome_adapter import (
+    signal_arguments,
+)
+from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import Batch, RunEnded, RunRecord, State, Stop, StopAsked, Value
 from meshflow.protocol.requests import LoadRun, SetFields
 from tests.core.builders import ANN, BOB, RUN, WF, attempt, dag, ended, finished, started, typed, workflow_record
@@ -59,7 +62,7 @@ def answer(of: Attempt, result: object = None, error: str = "") -> SignalAnswer:
 def test_a_task_learns_from_its_own_dag_run_whether_it_is_stopped(is_stopped: bool) -> None:
     relayed = Relayed()
     if is_stopped:
-        relayed.owner.ask_stop(Stop.STOP, "enough")
+        relayed.owner.ask_stop(Stop.STOP, Outcome(Cause.STOP_REQUESTED, "enough"))
     assert relayed.ask("is_dag_stopped", dag_name="d:1") == [Send(ANN, answer(attempt(0), {"is_stopped": is_stopped}))]
 
 

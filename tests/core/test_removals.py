@@ -8,6 +8,7 @@ from meshflow.core.owner.task_states import QUEUED
 from meshflow.core.owner.validation import contradictions
 from meshflow.core.run.dagrun import DagRun
 from meshflow.protocol.graph import AFTER_SLOT
+from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State, Stop, Temporary, Value
 from tests.core.builders import dag, finished, task
 from tests.core.driven import DrivenDag
@@ -81,5 +82,5 @@ def test_one_kept_row_of_a_reader_holds_a_shared_file_until_all_later_rows_have_
 def test_stop_ends_a_held_remover(stop):
     run = Pipeline("a>b b>c", removed="ab")
     run.keep("a", "b")
-    run.driven.owner.ask_stop(stop, "enough")
+    run.driven.owner.ask_stop(stop, Outcome(Cause.STOP_REQUESTED, "enough"))
     assert (run.driven.fold.is_done, run.driven.queued()) == (True, [])

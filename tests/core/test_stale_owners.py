@@ -4,6 +4,7 @@ from dataclasses import replace
 
 from meshflow.protocol.effects import Ask, SendTo
 from meshflow.protocol.messages import Holding, Reports, RunOpen, Work
+from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State, Stop, TaskEnded, TasksQueued
 from meshflow.protocol.requests import LoadRun, RegisterNode
 from tests.core.builders import ANN, BOB, RUN, attempt, dag, ended, finished, member
@@ -28,7 +29,7 @@ def test_an_attempt_that_ended_because_its_run_is_cancelled_is_cancelled() -> No
     driven = DrivenDag(dag("a"))
     driven.begin()
     driven.hand_out(0)
-    driven.owner.ask_stop(Stop.CANCEL, "at once")
+    driven.owner.ask_stop(Stop.CANCEL, Outcome(Cause.STOP_REQUESTED, "at once"))
     driven.report(finished(attempt(0), State.CANCELLED, reason="cancelled"))
     assert driven.fold.states == [State.CANCELLED]
 

@@ -11,6 +11,7 @@ from meshflow.protocol.effects import Send
 from meshflow.protocol.graph import DagSpec, Edge, TaskSpec
 from meshflow.protocol.limits import Limit
 from meshflow.protocol.messages import Finished, Signal, SignalAnswer
+from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State, Stop, Value
 from meshflow.protocol.structs import replace
 from meshflow.protocol.task_calls import AWAIT_CALLS, CALL, CallEnds, CancelCall, ReadEnds, StartCall
@@ -127,7 +128,7 @@ def _act(run, draw, key):
         run.settle()
         run.take_over()
     elif chance < 0.63:
-        run.owner.ask_stop(draw.choice([Stop.STOP, Stop.STOP, Stop.CANCEL]), "asked")
+        run.owner.ask_stop(draw.choice([Stop.STOP, Stop.STOP, Stop.CANCEL]), Outcome(Cause.STOP_REQUESTED, "asked"))
     elif task >= 3 or chance > 0.95:
         run.end(task, draw.choice([State.COMPLETED, State.COMPLETED, State.FAILED]), draw.randrange(3))
     run.ask(task, ReadEnds(0))

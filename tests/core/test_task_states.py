@@ -5,6 +5,7 @@ import pytest
 from meshflow.core.owner.task_states import ENDED, PAUSED, QUEUED, TRANSITIONS, UPSTREAM
 from meshflow.core.owner.validation import contradictions
 from meshflow.protocol.limits import Limit
+from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State, Stop
 from meshflow.protocol.waits import TaskState
 from tests import state_diagram
@@ -61,7 +62,7 @@ def test_a_ready_cleanup_waits_for_the_running_tasks_after_a_stop():
     driven = DrivenDag(dag("a b clean", "", task("clean", always=True)))
     driven.begin()
     job = driven.job(0)
-    driven.owner.ask_stop(Stop.STOP, "enough")
+    driven.owner.ask_stop(Stop.STOP, Outcome(Cause.STOP_REQUESTED, "enough"))
     assert states(driven) == "RUNNING ENDED UPSTREAM"
     driven.report(finished(job.attempt))
     assert (states(driven), driven.queued()) == ("ENDED ENDED QUEUED", [2])

@@ -10,8 +10,11 @@ from meshflow.ids import dag_run_id
 from meshflow.protocol.asks import DagCreation, RunClosure
 from meshflow.protocol.effects import Ask, Send
 from meshflow.protocol.messages import Owned, RunOpen, SignalAnswer
-from meshflow.protocol.outcome_adapter import read_run_reason
-from meshflow.protocol.outcomes import PLAIN
+from meshflow.protocol.outcome_adapter import (
+    read_outcome,
+    stop_request,
+)
+from meshflow.protocol.outcomes import PLAIN, Cause, Outcome
 from meshflow.protocol.records import (
     DagEnded,
     DagRefused,
@@ -24,7 +27,7 @@ from meshflow.protocol.records import (
     StopAsked,
     Value,
 )
-from meshflow.protocol.requests import AskStop, CreateRun, RemoveDocument, SetFields, UpdateRun
+from meshflow.protocol.requests import CreateRun, RemoveDocument, SetFields, UpdateRun
 from meshflow.protocol.structs import replace
 from tests.core.builders import ANN, BOB, ME, WF, ending, typed, workflow_record
 from tests.core.driven import WALL, asked
@@ -64,7 +67,7 @@ def test_the_dags_of_a_scheduled_run_start_only_when_its_loader_has_completed(st
     driven.owner.created("sub:1")
     assert not driven.owner.ends_with("sub:1")
     assert not driven.fold.clears_after("sub:1")
-    driven.owner.dag_ended("sub:1", state, read_run_reason(state, ""), 1, 1)
+    driven.owner.dag_ended("sub:1", state, read_outcome(RunEnded(state, "")), 1, 1)
     assert driven.flush()[0][-1] == (MAIN if state is State.COMPLETED else typed(RunEnded(State.FAILED, "")))
 
 
@@ -94,16 +97,18 @@ def test_hint_for_created_dag_run_goes_to_local_node_until_owner_is_known() -> N
 
 def test_stop_during_dag_run_creation_is_applied_after_creation() -> None:
     driven = Driven(MAIN)
-    assert driven.owner.ask_stop(Stop.STOP, "enough") == []
+    assert driven.owner.ask_stop(Stop.STOP, Outcome(Cause.STOP_REQUESTED, "enough")) == []
     assert driven.owner.created("d:1") == []
-    assert asked(driven.flush().released) == [AskStop(dag_run_id(WF, "d:1"), Stop.STOP, "enough")]
+    assert asked(driven.flush().released) == [
+        stop_request(dag_run_id(WF, "d:1"), Stop.STOP, Outcome(Cause.STOP_REQUESTED, "enough"))
+    ]
     assert driven.owner.created("d:1") == [Send(ME, RunOpen(dag_run_id(WF, "d:1")))]
 
 
 def test_takeover_of_stopping_run_creates_and_stops_its_dag_runs() -> None:
     driven = Driven(MAIN, StopAsked(Stop.CANCEL, State.CANCELLED, ""), epoch=2)
     effects = driven.begin(is_takeover=True)
-    stop = AskStop(dag_run_id(WF, "d:1"), Stop.CANCEL, "the workflow was stopped")
+    stop = stop_request(dag_run_id(WF, "d:1"), Stop.CANCEL, Outcome(Cause.STOP_REQUESTED, "the workflow was stopped"))
     assert asked(effects) == [creation(MAIN), stop]
 
 
@@ -240,10 +245,13 @@ def test_an_unknown_signal_is_refused() -> None:
 def test_user_stop_is_logged_and_stops_open_dag_runs() -> None:
     driven = Driven()
     driven.open(MAIN, SUB)
-    assert driven.owner.ask_stop(Stop.CANCEL, "at once") == []
+    assert driven.owner.ask_stop(Stop.CANCEL, Outcome(Cause.STOP_REQUESTED, "at once")) == []
     entries, _, released = driven.flush()
     assert entries == [typed(StopAsked(Stop.CANCEL, State.CANCELLED, "at once"))]
-    assert asked(released) == [AskStop(dag_run_id(WF, name), Stop.CANCEL, "at once") for name in ("d:1", "sub:1")]
+    assert asked(released) == [
+        stop_request(dag_run_id(WF, name), Stop.CANCEL, Outcome(Cause.STOP_REQUESTED, "at once"))
+        for name in ("d:1", "sub:1")
+    ]
 
 
 def test_a_stop_that_did_not_reach_the_log_stops_no_dag_run() -> None:
@@ -259,16 +267,16 @@ def test_a_stop_that_did_not_reach_the_log_stops_no_dag_run() -> None:
 def test_repeated_stop_is_noop() -> None:
     driven = Driven()
     driven.open(MAIN)
-    driven.owner.ask_stop(Stop.STOP, "enough")
+    driven.owner.ask_stop(Stop.STOP, Outcome(Cause.STOP_REQUESTED, "enough"))
     driven.flush()
-    assert driven.owner.ask_stop(Stop.STOP, "really") == []
+    assert driven.owner.ask_stop(Stop.STOP, Outcome(Cause.STOP_REQUESTED, "really")) == []
     assert driven.flush() == ([], [], [])
 
 
 def test_a_stop_after_the_end_was_logged_changes_nothing() -> None:
     driven = Driven(MAIN, DagEnded("d:1", State.COMPLETED))
     driven.flush()
-    assert driven.owner.ask_stop(Stop.CANCEL, "too late") == []
+    assert driven.owner.ask_stop(Stop.CANCEL, Outcome(Cause.STOP_REQUESTED, "too late")) == []
     assert ending(driven.fold) == (State.COMPLETED, "")
 
 
@@ -279,7 +287,9 @@ def test_a_task_that_stops_the_workflow_aborts_it_and_is_answered_when_the_log_h
     assert driven.signal("stop_workflow") == []
     entries, _, released = driven.flush()
     assert entries == [typed(StopAsked(Stop.STOP, State.ABORTED, reason))]
-    assert asked(released[:1]) == [AskStop(dag_run_id(WF, "d:1"), Stop.STOP, reason)]
+    assert asked(released[:1]) == [
+        stop_request(dag_run_id(WF, "d:1"), Stop.STOP, Outcome(Cause.STOP_REQUESTED, reason))
+    ]
     assert released[1:] == [answer()]
 
 
@@ -305,7 +315,9 @@ def test_stopping_one_dag_run_lets_workflow_complete() -> None:
     driven = Driven()
     driven.open(MAIN, SUB)
     effects = driven.signal("stop_dag", name="sub:1")
-    stop = AskStop(dag_run_id(WF, "sub:1"), Stop.STOP, "a task asked this dag run to stop")
+    stop = stop_request(
+        dag_run_id(WF, "sub:1"), Stop.STOP, Outcome(Cause.STOP_REQUESTED, "a task asked this dag run to stop")
+    )
     assert asked(effects) == [stop]
     assert effects[1:] == [answer()]
     driven.signal("dag_ended", name="sub:1", state="stopped", reason="so")
@@ -332,7 +344,7 @@ def test_failed_or_aborted_dag_run_ends_workflow_in_same_state(state: State) -> 
         typed(DagEnded("sub:1", state, "broken")),
         typed(StopAsked(Stop.STOP, state, "broken (in sub:1)")),
     ]
-    assert asked(released) == [AskStop(dag_run_id(WF, "d:1"), Stop.STOP, "broken (in sub:1)")]
+    assert asked(released) == [stop_request(dag_run_id(WF, "d:1"), Stop.STOP, read_outcome(entries[-1]))]
     driven.signal("dag_ended", name="d:1", state="stopped")
     assert driven.flush()[0][-1] == typed(RunEnded(state, "broken (in sub:1)"))
 
@@ -354,7 +366,7 @@ def test_last_dag_run_end_logs_run_end_then_finalizes_record_and_removes_documen
 def test_the_document_of_a_run_that_did_not_complete_stays_for_a_retry(state: State) -> None:
     driven = Driven(MAIN)
     driven.open(MAIN)
-    driven.owner.stop_in(Stop.STOP, state, read_run_reason(state, "enough"))
+    driven.owner.stop_in(Stop.STOP, state, read_outcome(RunEnded(state, "enough")))
     driven.signal("dag_ended", name="d:1", state=state.value)
     _, _, released = driven.flush()
     closing = next(each for each in released if isinstance(each, Ask) and len(each.requests) > 1)

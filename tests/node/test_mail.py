@@ -19,6 +19,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from meshflow.core.notices import end_notice
 from meshflow.ids import RunId
 from meshflow.node.notifier import Notices, Notifier
+from meshflow.protocol.outcomes import Cause, Outcome
 from tests.patience import PATIENCE_S
 
 pytestmark = pytest.mark.filterwarnings("ignore:Session.login_data is deprecated")  # aiosmtpd uses it itself.
@@ -72,7 +73,7 @@ def received(scheme: str, password: str, tls: ssl.SSLContext | None) -> list[str
             smtp = f"{scheme}://me%40lab.example:{quote(password, '')}@127.0.0.1:{server.sockets[0].getsockname()[1]}"
             notices = Notices(email=("me@lab.example",), smtp=smtp, sender="mesh@lab.example")
             notifier = Notifier(notices, pauses_s=())
-            notifier.send(end_notice(RunId("1" * 24), "scan", "failed", "cold"))
+            notifier.send(end_notice(RunId("1" * 24), "scan", "failed", Outcome(Cause.TASK_FAILED, "cold")))
             await asyncio.to_thread(notifier.close, PATIENCE_S)
 
     asyncio.run(serve())
@@ -121,7 +122,9 @@ def test_only_refused_recipients_are_retried_and_server_reply_is_logged(caplog: 
             smtp, to = f"127.0.0.1:{server.sockets[0].getsockname()[1]}", (*answers, "Gone <gone@lab.example>")
             notifier = Notifier(Notices(email=to, smtp=smtp, sender="mesh@lab.example"), pauses_s=[0.0])
             reason = "=?utf-8?q?a=0ABcc:_b?= 5 µm \udcff " + "x" * 3000
-            notifier.send(end_notice(RunId("1" * 24), "scan", "failed", reason, {"sample": "S41"}))
+            notifier.send(
+                end_notice(RunId("1" * 24), "scan", "failed", Outcome(Cause.TASK_FAILED, reason), {"sample": "S41"})
+            )
             await asyncio.to_thread(notifier.close, PATIENCE_S)
 
     asyncio.run(serve())

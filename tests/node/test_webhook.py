@@ -16,6 +16,7 @@ from meshflow.ids import RunId
 from meshflow.node.notifier import Notices, Notifier
 from meshflow.node.refusal import Refusal
 from meshflow.node.webhook import formatter_for, post
+from meshflow.protocol.outcomes import Cause, Outcome
 from tests.patience import PATIENCE_S
 
 PATH = "/hooks/a-long-secret-path"
@@ -25,7 +26,7 @@ Serve = Callable[[Answer], str]
 
 
 def failed(reason: str = "cold", **arguments: object) -> Notice:
-    return end_notice(RunId("1" * 24), "scan", "failed", reason, arguments)
+    return end_notice(RunId("1" * 24), "scan", "failed", Outcome(Cause.TASK_FAILED, reason), arguments)
 
 
 @pytest.fixture

@@ -10,8 +10,10 @@ from meshflow.ids import RunId, dag_run_id
 from meshflow.models.task_data import RETURNED, MultiTaskData, TaskData
 from meshflow.packing.calls import dump_arguments, flat_results, pack_flat
 from meshflow.packing.datasets import dump_inline
-from meshflow.protocol.outcome_adapter import read_run_reason
-from meshflow.protocol.records import Batch, Entry, State, TaskEnded, Value
+from meshflow.protocol.outcome_adapter import (
+    read_outcome,
+)
+from meshflow.protocol.records import Batch, Entry, RunEnded, State, TaskEnded, Value
 from meshflow.protocol.requests import Answer, ReadLog, Request
 from meshflow.session.runs.durable import pack_calls, results_of
 from meshflow.session.runs.results import RunFailed
@@ -30,7 +32,7 @@ def value(*numbers: float) -> Value:
 
 def view(state: State = State.COMPLETED, reason: str = "", **tasks: State) -> RunView:
     run = RunView(RUN)
-    run.state, run.outcome = state, read_run_reason(state, reason)
+    run.state, run.outcome = state, read_outcome(RunEnded(state, reason))
     views = [TaskView(name.strip("_").replace("_", "-"), state=each, attempt=1) for name, each in tasks.items()]
     run.dags["calls:1"] = DagView(DAG, "calls:1", "calls", tasks=views)
     return run

@@ -5,7 +5,9 @@ from dataclasses import replace
 import pytest
 
 from meshflow.ids import NodeId, RunId
-from meshflow.protocol.records import State, Stop, Value
+from meshflow.protocol.outcome_adapter import read_outcome, read_stop, stop_request, with_end, with_outcome
+from meshflow.protocol.outcomes import Cause, Outcome
+from meshflow.protocol.records import RunEnded, State, Stop, Value
 from meshflow.protocol.requests import (
     AskStop,
     CreateRun,
@@ -219,6 +221,18 @@ class RunContract(ContractPart):
             assert ask(store, AskStop(RUN, stop, reason, f"{reason}@lab")) is True
             assert load(store).stopped_by == (reason_then and f"{reason_then}@lab")
             assert (load(store).stop, load(store).stop_reason) == (stop_then, reason_then)
+
+    def test_a_record_keeps_the_typed_outcomes_of_its_stop_and_its_end(self, store: Store) -> None:
+        ask(store, create(parent=RunId("parent")))
+        stop = Outcome(Cause.STOP_REQUESTED, "task 'a' failed: says the user")
+        ask(store, stop_request(RUN, Stop.STOP, stop))
+        ask(store, stop_request(RUN, Stop.STOP, Outcome(Cause.TASK_FAILED, "later")))
+        end = with_outcome(RunEnded(State.FAILED), Outcome(Cause.TASK_FAILED, "caf\udce9", task="b"))
+        assert ask(store, with_end(UpdateRun(RUN, 2), end)) is True
+        assert ask(store, with_end(UpdateRun(RUN, 1), with_outcome(end, stop))) is False
+        assert ask(store, UpdateRun(RUN, 2, done=1)) is True
+        assert read_stop(load(store)) == stop
+        assert read_outcome(load(store)).task == "b"
 
     @pytest.mark.parametrize("state", FINAL_STATES)
     def test_a_run_that_has_ended_cannot_be_stopped(self, store: Store, state: State) -> None:

@@ -58,7 +58,7 @@ FROZEN = """
     136 Published, 137 AskToSave, 138 Piece, 140 VoterMemory,
     205 Health, 206 DiskSpace, 207 Loss, 208 Incident, 209 HealthRecord,
     141 CreateDocument, 142 ReplicaOffer, 143 Replica,
-    160 ErrorInfo, 161 Note, 162 OutcomeFacts, 163 FolderIdentity, 164 BoundFolder,
+    160 ErrorInfo, 161 Note, 162 OutcomeFacts, 163 FolderIdentity, 164 BoundFolder, 169 RecordedFacts,
 170 PutFile, 171 FindFile, 175 SentValue, 176 ValueWait,
     180 Permit, 181 PermitsWanted, 182 PermitsGranted, 185 Holder, 186 Ledger,
     190 TaskCalled, 191 StartCall, 192 CallStarted, 193 ReadEnds, 194 ReadValues, 195 CancelCall, 196 CallFailure,

@@ -31,6 +31,8 @@ from meshflow.protocol.events import StoreProblem
 from meshflow.protocol.graph import DagDefinition, WorkflowSpec
 from meshflow.protocol.member import Member, Status, with_fallback_queues
 from meshflow.protocol.messages import RunOpen
+from meshflow.protocol.outcome_adapter import with_end, with_outcome
+from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import Batch, Claimed, Entry, RunEnded, RunRecord, State, Stop
 from meshflow.protocol.requests import Append, GetBlob, ListRuns, LoadRun, ReadLog, UpdateRun
 from meshflow.protocol.structs import Struct, field
@@ -228,7 +230,7 @@ class Claims:
             load.blob = None  # may be large, and is needed no more
         except PeerError as problem:
             # The run was accepted, so it must end, or report why it cannot.
-            end = RunEnded(State.FAILED, f"it cannot run: {problem}")
+            end = with_outcome(RunEnded(State.FAILED), Outcome(Cause.UNKNOWN, f"it cannot run: {problem}"))
             event = Emit(StoreProblem(f"run {load.run} has failed: {end.reason}"))
             return self._abandon(load, event, self._end(load, end, wall_at))
         return self._claim(load, wall_at)
@@ -246,7 +248,7 @@ class Claims:
         return list(effects)
 
     def _end(self, load: Load, end: RunEnded, at: float) -> Effect:
-        update = UpdateRun(load.run, load.epoch, state=end.state, reason=end.reason, ended_at=at)
+        update = with_end(UpdateRun(load.run, load.epoch, ended_at=at), end)
         return self._asks.ask(RecordRepair(load.run), update)
 
     def _claim(self, load: Load, wall_at: float) -> list[Effect]:

@@ -17,6 +17,7 @@ from meshflow.core.run.provenance import dag_provenance
 from meshflow.ids import NodeId, RunId, dag_run_name, workflow_of
 from meshflow.protocol.effects import Effect, Send
 from meshflow.protocol.messages import ReportsAck
+from meshflow.protocol.outcome_adapter import with_end
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import SetFields, UpdateRun
 
@@ -88,7 +89,7 @@ class DagWriter:
         self.is_ending = True
         end = self._fold.final_entry()
         # Not together with the append, because such a request is performed even if the append is refused.
-        last = [self._log.final_ask(self._progress.update(end.state, end.reason, wall_at)), *self._blobs.drop_all()]
+        last = [self._log.final_ask(with_end(self._progress.update(wall_at), end)), *self._blobs.drop_all()]
         self._log.add(requests=self._ranking.save_requests(self._record.workflow, wall_at))
         self._scheduler.record(end, then=last)
         if not (is_last and end.state is State.COMPLETED):
@@ -133,10 +134,10 @@ class ProgressWriter:
         self._next_at, self._written_count = now + self._pause_s, self._fold.done_count
         return [self.update()]
 
-    def update(self, state: State | None = None, reason: str | None = None, ended_at: float | None = None) -> UpdateRun:
-        """The request that updates the counts, together with the other fields. Fields that are None do not change."""
+    def update(self, ended_at: float | None = None) -> UpdateRun:
+        """The request that updates the counts, and the time of the end if it is given."""
         done, total = self._fold.counts.done, self._fold.counts.total
-        return UpdateRun(self._run, self._epoch, state=state, reason=reason, ended_at=ended_at, total=total, done=done)
+        return UpdateRun(self._run, self._epoch, ended_at=ended_at, total=total, done=done)
 
     def deadline(self) -> float:
         """The next time at which `due` returns something."""

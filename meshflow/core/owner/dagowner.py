@@ -45,7 +45,8 @@ from meshflow.protocol.messages import Reports
 from meshflow.protocol.noted_adapter import (
     as_noted,
 )
-from meshflow.protocol.outcomes import Note, Topic
+from meshflow.protocol.outcome_adapter import read_stop, with_outcome
+from meshflow.protocol.outcomes import Note, Outcome, Topic
 from meshflow.protocol.records import RunRecord, State, Stop, StopAsked
 
 _DOUBT_S = 10.0
@@ -109,7 +110,7 @@ class DagOwner:
             self.active.put(Attempt(self.run, task, attempt, epoch), node, now)
         effects = self._takeover.begin(members, self._settings.adopt_s, now) if is_takeover else []
         if self._record.stop is not Stop.NONE:
-            effects += self.ask_stop(self._record.stop, self._record.stop_reason)
+            effects += self.ask_stop(self._record.stop, read_stop(self._record))
         effects += self._reports.recall_outdated()
         self.scheduler.make_ready(self.fold.ready())
         for node in self.active.nodes:
@@ -149,11 +150,12 @@ class DagOwner:
             self.scheduler.hold_until_logged(range(self.fold.total_count))
             self.scheduler.requeue_all()
 
-    def ask_stop(self, stop: Stop, reason: str) -> list[Effect]:
+    def ask_stop(self, stop: Stop, outcome: Outcome) -> list[Effect]:
         """End the run early. Repeating this changes nothing, except that CANCEL replaces STOP."""
         if self.fold.ended is not None or self.fold.stop is Stop.CANCEL or self.fold.stop is stop:
             return []
-        self.scheduler.record(StopAsked(stop, State.CANCELLED if stop is Stop.CANCEL else State.STOPPED, reason))
+        state = State.CANCELLED if stop is Stop.CANCEL else State.STOPPED
+        self.scheduler.record(with_outcome(StopAsked(stop, state, ""), outcome))
         return self._attempts.stop_messages()
 
     # --- for the dispatcher ---

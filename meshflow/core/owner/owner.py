@@ -58,7 +58,8 @@ from meshflow.protocol.jobs import ChainJob, DagJob
 from meshflow.protocol.keys import run_of
 from meshflow.protocol.member import Member
 from meshflow.protocol.messages import Forfeited, Owned, Reports, RunOpen, Signal, SignalAnswer, Wanted, Work
-from meshflow.protocol.outcome_adapter import read_outcome
+from meshflow.protocol.outcome_adapter import read_outcome, read_stop
+from meshflow.protocol.outcomes import Outcome
 from meshflow.protocol.records import Batch, Entry, RunEnded, RunRecord, State, Stop, StopAsked
 from meshflow.protocol.requests import PAUSED_BLOB, CreateRun, LoadRun, PutBlob, Refused, UpdateRun
 from meshflow.protocol.software import FitAnswer
@@ -295,14 +296,14 @@ class Owner:
             effects = self._stop_here(signal.run, [str(signal.arguments.get("name"))], Stop.STOP, DAG_STOPPED) + effects
         return effects
 
-    def _stop_here(self, workflow: RunId, dags: Sequence[str], stop: Stop, reason: str) -> list[Effect]:
+    def _stop_here(self, workflow: RunId, dags: Sequence[str], stop: Stop, outcome: Outcome) -> list[Effect]:
         """Stop those dag runs that this node manages. So they start no new tasks before they read the stop in their
         records."""
         effects: list[Effect] = []
         for run in [dag_run_id(workflow, name) for name in dags]:
             if run in self._dags:
                 self._agenda.touch(run)
-                effects += self._dags[run].ask_stop(stop, reason)
+                effects += self._dags[run].ask_stop(stop, outcome)
         return effects
 
     def signal_answered(self, answer: SignalAnswer) -> list[Effect]:
@@ -484,7 +485,7 @@ class Owner:
         if record.stop is Stop.NONE:
             return []
         self._agenda.touch(record.run)
-        return owner.ask_stop(record.stop, record.stop_reason)
+        return owner.ask_stop(record.stop, read_stop(record))
 
     # --- claiming ---
 
@@ -559,7 +560,7 @@ class Owner:
             return effects
         self.published.append(batch)
         if isinstance(owner, WorkflowOwner) and any(map(_is_stop, batch.entries)):
-            effects = self._stop_here(run, owner.fold.open_dags, owner.fold.stop, owner.stop_reason()) + effects
+            effects = self._stop_here(run, owner.fold.open_dags, owner.fold.stop, owner.stop_outcome()) + effects
         if run in self._relays:
             self._relays[run].logged(batch)
         if run in self._dags and any(isinstance(entry, RunEnded) for entry in batch.entries):
@@ -622,7 +623,9 @@ class Owner:
             return []
         end = workflow.fold.final_entry()
         self._drop(run)
-        return [Emit(RunFinished(run, end.state.value, end.reason, workflow.name, workflow.arguments or None))]
+        return [
+            Emit(RunFinished(run, end.state.value, end.reason, workflow.name, workflow.arguments or None, end.facts))
+        ]
 
     # --- moving on ---
 

@@ -22,7 +22,10 @@ from meshflow.protocol.effects import Effect, Send
 from meshflow.protocol.keys import attempt_key, caller_of, own_key, task_of
 from meshflow.protocol.limits import BEGIN
 from meshflow.protocol.messages import Signal, SignalAnswer
-from meshflow.protocol.outcome_adapter import signal_arguments
+from meshflow.protocol.outcome_adapter import (
+    signal_arguments,
+)
+from meshflow.protocol.outcomes import Outcome
 from meshflow.protocol.records import Batch, RunRecord, State, Stop, TaskEnded
 from meshflow.protocol.requests import LoadRun
 from meshflow.protocol.structs import Struct, replace
@@ -122,19 +125,19 @@ class Relay:
         self._joining.pop(answer.key, None)
         if pending is None or pending.sender is None:
             return []
-        reason = "" if answer.error else self._stop_reason(pending.signal)
-        if not reason:
+        outcome = None if answer.error else self._stop_outcome(pending.signal)
+        if outcome is None:
             return [Send(pending.sender, answer)]
-        effects = self.dag.ask_stop(Stop.STOP, reason)
+        effects = self.dag.ask_stop(Stop.STOP, outcome)
         self.dag.log.add(then=[Send(pending.sender, answer)])
         return effects
 
-    def _stop_reason(self, signal: Signal) -> str:
-        """The reason why this dag run stops after the answer to the signal; empty if it does not stop."""
+    def _stop_outcome(self, signal: Signal) -> Outcome | None:
+        """The reason why this dag run stops after the answer to the signal; None if it does not stop."""
         if signal.action == "stop_workflow":
             return WORKFLOW_STOPPED
         is_own = signal.action == "stop_dag" and signal.arguments.get("name") == dag_run_name(self.dag.run)
-        return DAG_STOPPED if is_own else ""
+        return DAG_STOPPED if is_own else None
 
     def redirect(self, owner: NodeId) -> None:
         """`owner` manages the workflow run: all unanswered signals are sent to it."""

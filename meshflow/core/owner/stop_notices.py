@@ -4,10 +4,11 @@ from meshflow.core.owner.active_attempts import ActiveAttempts
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.effects import Effect, Send
 from meshflow.protocol.messages import Cancel, Stopping
+from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import Stop
 
-WORKFLOW_STOPPED = "a task asked the workflow to stop"
-DAG_STOPPED = "a task asked this dag run to stop"
+WORKFLOW_STOPPED = Outcome(Cause.STOP_REQUESTED, "a task asked the workflow to stop")
+DAG_STOPPED = Outcome(Cause.STOP_REQUESTED, "a task asked this dag run to stop")
 
 
 def stop_messages(run: RunId, stop: Stop, active: ActiveAttempts, *nodes: NodeId) -> list[Effect]:

@@ -23,8 +23,14 @@ from meshflow.protocol.asks import DagCreation, DagLookup, PendingAsks, RunClosu
 from meshflow.protocol.effects import Effect, Send
 from meshflow.protocol.keys import run_of
 from meshflow.protocol.messages import Owned, RunOpen, Signal, SignalAnswer
-from meshflow.protocol.outcome_adapter import encode_reason, read_signal_outcome, with_outcome
-from meshflow.protocol.outcomes import Cause, Outcome
+from meshflow.protocol.outcome_adapter import (
+    read_signal_outcome,
+    read_stop,
+    stop_request,
+    with_end,
+    with_outcome,
+)
+from meshflow.protocol.outcomes import Outcome
 from meshflow.protocol.records import (
     DagEnded,
     DagRefused,
@@ -35,7 +41,7 @@ from meshflow.protocol.records import (
     Stop,
     StopAsked,
 )
-from meshflow.protocol.requests import AskStop, CreateRun, GetBlob, RemoveDocument, SetFields, UpdateRun
+from meshflow.protocol.requests import CreateRun, GetBlob, RemoveDocument, SetFields, UpdateRun
 from meshflow.protocol.structs import Struct, replace
 
 _ENTRY_BYTES = 128
@@ -95,7 +101,7 @@ class WorkflowOwner:
         else:
             self.log.add(requests=[note_start(self.run, self._started_at)])
         if self._record.stop is not Stop.NONE:
-            effects += self.ask_stop(self._record.stop, self._record.stop_reason)
+            effects += self.ask_stop(self._record.stop, read_stop(self._record))
         effects += [self._create(name, wall_at) for name in self.fold.open_dags if name not in self._created]
         for started in self.fold.missing_autostart():
             self._start(started, wall_at)
@@ -112,7 +118,7 @@ class WorkflowOwner:
         """The request that creates the record of the dag run. Repeating it does no harm."""
         record = self.dag_record(name, wall_at)
         if self.fold.stop is not Stop.NONE:
-            ask = AskStop(record.run, self.fold.stop, self.stop_reason())
+            ask = stop_request(record.run, self.fold.stop, self.stop_outcome())
             return self._asks.ask(DagCreation(self.run, name), CreateRun(record, {}), ask)
         return self._asks.ask(DagCreation(self.run, name), CreateRun(record, {}))
 
@@ -230,7 +236,7 @@ class WorkflowOwner:
         state = _final_state(signal.arguments.get("state", State.ABORTED.value))
         if state is None:
             return [Send(sender, SignalAnswer(signal.key, None, _no_outcome(signal)))]
-        outcome = Outcome(Cause.STOP_REQUESTED, WORKFLOW_STOPPED)
+        outcome = WORKFLOW_STOPPED
         if "reason" in signal.arguments:
             outcome = read_signal_outcome(state, signal.arguments)
         self.stop_in(Stop.STOP, state, self._with_dag_name(outcome, dag_run_name(run_of(signal.key))))
@@ -286,10 +292,10 @@ class WorkflowOwner:
 
     # --- stopping and ending ---
 
-    def ask_stop(self, stop: Stop, reason: str) -> list[Effect]:
+    def ask_stop(self, stop: Stop, outcome: Outcome) -> list[Effect]:
         """End this run early, because a user has requested it."""
         state = State.CANCELLED if stop is Stop.CANCEL else State.STOPPED
-        self.stop_in(stop, state, Outcome(Cause.STOP_REQUESTED, reason))
+        self.stop_in(stop, state, outcome)
         return []
 
     def stop_in(self, stop: Stop, state: State, outcome: Outcome) -> None:
@@ -306,19 +312,20 @@ class WorkflowOwner:
         asks = [self._ask_stop_of(name) for name in stopped if name in self._created]
         self.log.add(entry, then=asks, size_bytes=len(entry.reason) + _ENTRY_BYTES)
 
-    def stop_reason(self) -> str:
+    def stop_outcome(self) -> Outcome:
         """The reason why its dag runs must end early."""
-        return encode_reason(self.fold.outcome) or "the workflow was stopped"
+        outcome = self.fold.outcome
+        return outcome if outcome.text else outcome.with_summary("the workflow was stopped")
 
     def _ask_stop_of(self, name: str) -> Effect:
-        request = AskStop(dag_run_id(self.run, name), self.fold.stop, self.stop_reason())
+        request = stop_request(dag_run_id(self.run, name), self.fold.stop, self.stop_outcome())
         return self._asks.ask(DagCreation(self.run, name), request)
 
     def _stop_dag(self, name: str, sender: NodeId, key: str) -> list[Effect]:
         answer = Send(sender, SignalAnswer(key, {}))
         if not self.fold.is_open(name):
             return [answer]
-        request = AskStop(dag_run_id(self.run, name), Stop.STOP, DAG_STOPPED)
+        request = stop_request(dag_run_id(self.run, name), Stop.STOP, DAG_STOPPED)
         return [self._asks.ask(DagCreation(self.run, name), request), answer]
 
     def _hint(self, name: str) -> list[Effect]:
@@ -332,15 +339,7 @@ class WorkflowOwner:
         last = self.fold.final_entry()
         total = sum(end.total for end in self.fold.ends.values())
         done = sum(end.done for end in self.fold.ends.values())
-        final = UpdateRun(
-            self.run,
-            self.log.epoch,
-            state=last.state,
-            reason=last.reason,
-            ended_at=self._ended_at,
-            total=total,
-            done=done,
-        )
+        final = with_end(UpdateRun(self.run, self.log.epoch, ended_at=self._ended_at, total=total, done=done), last)
         if self.fold.spec.clear_data_store and last.state is State.COMPLETED:
             return self._asks.ask(RunClosure(self.run), RemoveDocument(self.run), final)
         duration_s = self._ended_at - self._started_at

@@ -49,7 +49,7 @@ from meshflow.protocol.graph import DagDefinition, DagSpec, WorkflowSpec
 from meshflow.protocol.inbox import inbox_of
 from meshflow.protocol.keys import is_persistent, reuse_key, run_of, task_of
 from meshflow.protocol.outcome_adapter import C, read_outcome, with_outcome
-from meshflow.protocol.outcomes import Cause, Outcome, Topic
+from meshflow.protocol.outcomes import Cause, Outcome, OutcomeFacts, Topic
 from meshflow.protocol.parts import DATA_KEYS, MAX_WHOLE_BYTES, Head
 from meshflow.protocol.records import (
     Batch,
@@ -738,7 +738,14 @@ class Retry:
                 if each.dag in kept:  # The next dag runs must keep their numbers.
                     yield from self._ask(*log.add(DagStarted(each.name, each.dag, f"gone/{each.name}")))
                     yield from self._ask(
-                        *log.add(DagEnded(each.name, State.SKIPPED, "the task that started it runs again"))
+                        *log.add(
+                            DagEnded(
+                                each.name,
+                                State.SKIPPED,
+                                "the task that started it runs again",
+                                facts=OutcomeFacts(Cause.NONE),
+                            )
+                        )
                     )
                 continue
             kept.remove(each.dag)

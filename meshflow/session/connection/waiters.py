@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING
 from meshflow.ids import RunId, workflow_of
 from meshflow.protocol.client_messages import PendingResult, Watch, Watched
 from meshflow.protocol.effects import Send
+from meshflow.protocol.outcome_adapter import with_end
 from meshflow.protocol.records import Batch, Claimed, DagEnded, RunEnded, RunRecord, StopAsked
 from meshflow.protocol.requests import Answer, LoadRun, ReadLog, Request
 from meshflow.protocol.structs import replace
@@ -92,9 +93,7 @@ class Waiter:
             return self._record
         end, ended_at = self._end
         return replace(
-            self._record,
-            state=end.state,
-            reason=end.reason,
+            with_end(self._record, end),
             started_at=self._started_at,
             ended_at=ended_at,
             total=self._total,

@@ -17,7 +17,7 @@ from meshflow.core.run.task_table import TaskTable
 from meshflow.ids import RunId, dag_run_id
 from meshflow.protocol import wire
 from meshflow.protocol.graph import DagDefinition
-from meshflow.protocol.outcome_adapter import with_outcome
+from meshflow.protocol.outcome_adapter import with_end, with_outcome
 from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import (
     Batch,
@@ -104,7 +104,7 @@ class _Log:
             self._store.perform([Append(Batch(self._run, self._next_seq, "interrupted", (stop, *entries, end), at))])
         (record,) = self._store.perform([LoadRun(self._run)])
         if isinstance(record, RunRecord) and not record.state.is_final:
-            update = UpdateRun(self._run, record.epoch + 1, end.state, end.reason, ended_at=at, total=total, done=done)
+            update = with_end(UpdateRun(self._run, record.epoch + 1, ended_at=at, total=total, done=done), end)
             self._store.perform([update])
         return end
 

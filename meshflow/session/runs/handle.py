@@ -19,7 +19,11 @@ from meshflow.ids import RunId, dag_run_id, flow_run_id
 from meshflow.moved import former_names
 from meshflow.protocol.graph import DagDefinition
 from meshflow.protocol.messages import RunOpen
-from meshflow.protocol.outcome_adapter import encode_reason, read_outcome
+from meshflow.protocol.outcome_adapter import (
+    read_outcome,
+    with_end,
+    with_outcome,
+)
 from meshflow.protocol.records import RunEnded, RunRecord, State, Stop
 from meshflow.protocol.requests import AskStop, LoadRun, PauseRun, ReadLog, ReadOutput
 from meshflow.protocol.structs import replace
@@ -312,10 +316,9 @@ class RunHandle:
         if isinstance(view, RunRecord):
             self._record = view
             return
+        end = with_outcome(RunEnded(view.state), replace(view.outcome, notes=view.task_notes))
         self._record = replace(
-            self._client.load(self.id),
-            state=view.state,
-            reason=encode_reason(replace(view.outcome, notes=view.task_notes)),
+            with_end(self._client.load(self.id), end),
             started_at=view.started_at,
             ended_at=view.ended_at,
             total=view.counts.total,

@@ -9,7 +9,10 @@ from meshflow.core.reasons import WAITING_FOR_CALLS, Reason, of_run
 from meshflow.core.run.counts import Counts
 from meshflow.core.run.task_table import sanitize
 from meshflow.errors import MeshflowError
-from meshflow.protocol.outcome_adapter import read_run_reason
+from meshflow.protocol.outcome_adapter import (
+    read_outcome,
+    read_stop,
+)
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.structs import Struct, replace
 from meshflow.session.runs.explanation import nodes_of, store_error_of
@@ -69,7 +72,7 @@ def summary_of(view: RunView, reason: Reason | None, history: Callable[[], Histo
 
 def summary_of_record(record: RunRecord, counts: Counts | None = None) -> RunSummary:
     """The summary of a run whose logs were not read."""
-    text = sanitize(read_run_reason(record.state, record.reason or record.stop_reason)).summary
+    text = sanitize(read_outcome(record) if record.reason else read_stop(record)).summary
     state = "paused" if record.paused_at is not None and not record.state.is_final else record.state.value
     return RunSummary(state, "", text, counts or Counts(record.total, record.done))
 
