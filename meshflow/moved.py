@@ -166,11 +166,13 @@ _ROOMS = (
         "pieces:transport zap:listener",
     ),
     ("node", "node", "aide:monitor key_keeper:key_manager service_manager:loop"),
+    ("processes", "attempts", "cache_client:cache inputs"),
+    ("processes.runner", "attempts", "cache_client:cache inputs kept_rows offers:earlier_calls receipt_entry:receipts"),
     ("processes", "processes.ipc", "notes:pack_results orders:fork_requests pipes:frames"),
     (
         "processes",
         "processes.runner",
-        "cache_client callees:calls child:runner code_folder exit inputs lease:calls node_line:node_link preload "
+        "callees:calls child:runner code_folder exit lease:calls node_line:node_link preload "
         "segments:shared_memory surroundings:reset telemetry:tracing template:fork_server traces:taint",
     ),
     (
@@ -186,6 +188,7 @@ _ROOMS = (
         "out_of_memory process_tree",
     ),
     ("runtime", "", "event_log"),
+    ("runtime", "attempts", "kept_results:cache"),
     ("runtime", "keyspace", "keeper plain_pickles redis_port run_keys run_requests snapshots:saver vote_file"),
     ("runtime", "network", "address folder key_files key_ring keys:mesh_key private"),
     ("runtime", "node", "alarm:timer keeper_options key_keeper:key_manager loop redis_service serve"),
@@ -193,8 +196,7 @@ _ROOMS = (
     (
         "runtime",
         "processes.runner",
-        "callees:calls child:runner kept_results:cache_client lease:calls link:node_link surroundings:reset "
-        "template:fork_server",
+        "callees:calls child:runner lease:calls link:node_link surroundings:reset template:fork_server",
     ),
     (
         "runtime",

@@ -203,16 +203,28 @@ def test_dynamic_imports_match_allowlist() -> None:
     }
 
 
-def test_no_import_cycles() -> None:
-    """Neither by what it imports at once nor by what it imports later."""
+def import_cycles(*, with_types: bool, through: tuple[str, ...] = ("",)) -> Iterator[str]:
+    """One cycle for each group of modules that import each other, if it has a file that begins like these."""
     arrows = networkx.DiGraph(
         (name, found)
         for name, module in modules().items()
         for _, target, _, is_for_types in imports(module)
-        if (found := module_of(target)) not in (None, name) and not is_for_types
+        if (found := module_of(target)) not in (None, name) and (with_types or not is_for_types)
     )
-    circles = [each for each in networkx.strongly_connected_components(arrows) if len(each) > 1]
-    refuse(" -> ".join(start for start, _ in networkx.find_cycle(arrows.subgraph(circle))) for circle in circles)
+    for circle in networkx.strongly_connected_components(arrows):
+        if len(circle) > 1 and any(modules()[name].inside.startswith(through) for name in circle):
+            yield " -> ".join(start for start, _ in networkx.find_cycle(arrows.subgraph(circle)))
+
+
+def test_no_import_cycles() -> None:
+    """Neither by what it imports at once nor by what it imports later."""
+    refuse(import_cycles(with_types=False))
+
+
+def test_the_path_of_a_job_has_no_cycles_of_types_either() -> None:
+    refuse(
+        import_cycles(with_types=True, through=("protocol/", "core/", "attempts/", "processes/", "client/debugging/"))
+    )
 
 
 def test_third_party_libraries_are_imported_only_in_allowed_modules() -> None:
@@ -408,6 +420,92 @@ def test_only_the_table_and_the_scheduler_interpret_the_entries_of_tasks() -> No
                 case ast.MatchClass(cls=classes) | ast.Call(func=ast.Name(id="isinstance"), args=[_, classes]):
                     if any(last_name(part) in TASK_ENTRIES for part in ast.walk(classes)):
                         yield f"{module.at(node)}: read the log through core/run/task_table.py"
+
+    check(rule)
+
+
+# --- from a job to its result ---
+
+JOB_BUILDERS = ("protocol/jobs.py", "core/run/job_builder.py", "processes/runner/fork_server.py")
+"""The first divides packs and chains, and the last makes the job of the warm-up."""
+ONLY_CALLED_IN = {
+    **dict.fromkeys(("TaskJob", "InstanceJob", "PackJob", "ChainJob"), JOB_BUILDERS),
+    **dict.fromkeys(("input_of", "bind_row", "split_of"), ("attempts/pipeline.py", "attempts/inputs.py")),
+    **dict.fromkeys(("read_directives", "write_directives"), ("protocol/graph.py", "protocol/job_encoding.py")),
+    "TaskAttempt": ("attempts/pipeline.py",),
+    "Hit": ("attempts/reuse.py",),
+    "first_change": ("attempts/reuse.py", "dependencies/", "processes/runner/changed_files.py"),
+}
+ONLY_READ_IN = {
+    "_run_with_callbacks": ("models/task.py", "attempts/pipeline.py"),
+    "forced": ("protocol/graph.py", "protocol/job_encoding.py"),
+}
+
+
+def test_jobs_attempts_and_verdicts_are_each_made_in_one_place() -> None:
+    def rule(module: Module) -> Iterator[str]:
+        for node in module.nodes:
+            if isinstance(node, ast.Call):
+                name = last_name(node.func)
+                places = ONLY_CALLED_IN.get(name)
+            else:
+                name = last_name(node) if isinstance(node, ast.Attribute) else ""
+                places = ONLY_READ_IN.get(name)
+            if places and not module.inside.startswith(places):
+                yield f"{module.at(node)}: only {' and '.join(places)} may use {name}"
+
+    check(rule)
+
+
+DIRECTIVE = re.compile("/(other versions|trace|probe|remake|last|may lend|unbuilt|(only|first attempt|wait) .*)")
+
+
+def test_only_the_adapter_knows_the_words_of_directives() -> None:
+    def rule(module: Module) -> Iterator[str]:
+        for node in () if module.inside == "protocol/job_adapter.py" else module.nodes:
+            if isinstance(node, ast.Constant) and isinstance(node.value, str) and DIRECTIVE.fullmatch(node.value):
+                yield f"{module.at(node)}: use a field of Directives"
+
+    check(rule)
+
+
+def private_names_of_tasks() -> set[str]:
+    classes = [node for module in modules().values() for node in module.nodes if isinstance(node, ast.ClassDef)]
+    tasks = [each for each in classes if each.name == "BaseTask"]
+    for base in tasks:  # grows while it is read
+        tasks += [each for each in classes if base.name in map(last_name, each.bases) and each not in tasks]
+    names = set()
+    for node in (node for task in tasks for node in ast.walk(task)):
+        match node:
+            case ast.FunctionDef(name=name) | ast.Name(id=name, ctx=ast.Store()):
+                names.add(name)
+            case ast.Attribute(value=ast.Name(id="self"), attr=name):
+                names.add(name)
+    return {name for name in names if re.match("_[a-z]", name)}
+
+
+NOT_TASKS = {
+    ("processes/runner/task_caller.py", "_path"): "a handle",
+    ("processes/runner/task_caller.py", "_key"): "a handle",
+    ("processes/runner/call_requests.py", "_key"): "a handle",
+    ("client/load_task.py", "_store"): "the data store",
+    ("client/client.py", "_calls"): "a client",
+    ("client/local_mesh.py", "_calls"): "a client",
+}
+
+
+def test_processes_and_clients_read_no_private_attribute_of_a_task() -> None:
+    private = private_names_of_tasks()
+    assert {"_retry_on", "_function", "_staged"} <= private
+
+    def rule(module: Module) -> Iterator[str]:
+        for node in module.nodes if module.part in ("processes", "client") else ():
+            match node:
+                case ast.Attribute(value=ast.Name(id="self") | ast.Call(func=ast.Name(id="super"))):
+                    continue
+                case ast.Attribute(attr=name) | ast.Constant(value=str(name)):
+                    if name in private and (module.inside, name) not in NOT_TASKS:
+                        yield f"{module.at(node)}: {name} is private to a task; ask its TaskAttempt"
 
     check(rule)
 

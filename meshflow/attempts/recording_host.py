@@ -1,10 +1,12 @@
 """The host of a real attempt: it records what the task depends on, and finds and keeps results."""
 
+from collections.abc import Sequence
 from typing import ClassVar
 
 from meshflow.attempts.attempt import AttemptEnd, TaskAttempt
 from meshflow.attempts.host import Body, EarlierResults, Execution, Host
 from meshflow.attempts.lookup import Lookup
+from meshflow.attempts.reuse import Miss
 from meshflow.attempts.run_client import RunClient
 from meshflow.dependencies.observer import observer
 from meshflow.models.task import BaseTask
@@ -28,6 +30,8 @@ class RecordingHost(Host, frozen=False, kw_only=True):
     is_staged: bool = False
     """Whether the task has begun to work in a folder of its own."""
     has_executed: bool = False
+    misses: Sequence[Miss] = ()
+    """Why no earlier result has held, for each source that was asked."""
 
     def load_task(self, job: SingleJob, defined_as: str) -> BaseTask:
         """Create the task anew, and record its code."""
@@ -54,7 +58,9 @@ class RecordingHost(Host, frozen=False, kw_only=True):
         self.is_cached = task._job_options.cache
         if not (self.is_cached or job.called or (isinstance(job, InstanceJob) and job.is_reusing)):
             return None
-        return Lookup(attempt, self.client)
+        lookup = Lookup(attempt, self.client)
+        self.misses = lookup.misses
+        return lookup
 
     def execute(self, attempt: TaskAttempt, data: MultiTaskData, body: Body) -> Execution:
         """Call `body`, and end the recording."""

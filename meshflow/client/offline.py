@@ -44,6 +44,9 @@ class OfflineMesh(Mesh):
     def hint(self, message: Message) -> None:
         """Do nothing: there is no node."""
 
+    def _request_status(self) -> None:
+        """Do nothing: there is no node."""
+
     def next_push(self, timeout_s: float) -> Watched | None:
         """Returns None: followers of runs read the store."""
         self.sleep(timeout_s)

@@ -7,10 +7,11 @@ from types import GeneratorType
 from typing import Any, NamedTuple
 
 from meshflow.errors import UsageError
+from meshflow.labels import arguments_label
 from meshflow.models.dag import Dag
 from meshflow.models.return_task import ReturnTask, as_one_result
 from meshflow.models.task import BaseTask
-from meshflow.models.wiring import Handle, Wiring, map_leaves, record_wiring
+from meshflow.models.wiring import Handle, ValueOf, Wiring, map_leaves, record_wiring
 from meshflow.protocol.graph import AFTER_SLOT
 from meshflow.tasks.call_handle import CallHandle
 from meshflow.tasks.call_values import as_generated
@@ -86,3 +87,22 @@ def _result_of(wiring: Wiring, returned: Any, queue: str) -> Handle[Any]:
     handle = wiring.add(ReturnTask(wiring.unique_name("return"), value, tuple(parents), queue), parents)
     wiring.connect(before, handle, AFTER_SLOT)
     return handle
+
+
+def given_to(task: BaseTask) -> object:
+    """Its arguments, without the lists of a map, so that a retry finds its rows if others were added or removed."""
+    own = vars(task)
+    return task.name, own.get("_arguments"), own.get("_keywords"), task.job_options.at_most_once and own.get("_lists")
+
+
+def label_of(call: WiredCall) -> str:
+    """The arguments of the call of a single task, for people."""
+    task, *others = call.tasks
+    if others or task.splits is not None:
+        return ""
+
+    def named(leaf: Any) -> Any:
+        return f"<{call.arguments[leaf.task].name}>" if isinstance(leaf, ValueOf) else leaf
+
+    own: Mapping[str, Any] = vars(task)
+    return arguments_label(*map_leaves((own.get("_arguments", ()), own.get("_keywords", {})), named))

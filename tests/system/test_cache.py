@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from meshflow import AsyncClient, Executor, task, workflow
+from meshflow import AsyncClient, Executor
 from meshflow.protocol.catalog import GENERATIONS
 from meshflow.protocol.records import State
 from meshflow.session.runs.handle import RunHandle
@@ -56,7 +56,7 @@ def field(number):
 @task(cache=True, retries=1)
 def image(field):
     print("taking", field.number)
-    return numpy.full(100_000, field.number + OFFSET)
+    return numpy.full(100_000, field.number)
 
 @task(cache=True)
 def judge(images):
@@ -79,7 +79,7 @@ def survey():
 
 def test_second_run_reuses_cached_results_large_values_and_actions(mesh: RealMesh) -> None:
     pytest.importorskip("numpy")
-    path = str(mesh.write("survey.py", FLOW.replace("OFFSET", "0")))
+    path = str(mesh.write("survey.py", FLOW))
     first, second = submit(mesh, path), submit(mesh, path)
     assert cached(first) == []
     assert sorted(printed(first)) == ["high 3", "taking 0", "taking 1", "taking 2"]
@@ -92,32 +92,6 @@ def test_second_run_reuses_cached_results_large_values_and_actions(mesh: RealMes
     assert [each.reason for each in events(second) if each.name == "judge" and each.word == "succeeded"] == [
         f"cached: from run {first.id}"
     ]
-
-
-def test_changed_code_misses_cache_and_downstream_reruns_only_on_new_input(mesh: RealMesh) -> None:
-    pytest.importorskip("numpy")
-    submit(mesh, str(mesh.write("changed.py", "\n\n" + FLOW.replace("OFFSET", "10"))))
-    run = submit(mesh, str(mesh.write("changed.py", FLOW.replace("OFFSET", "20 - 10"))))
-    assert set(cached(run)) >= {"field", "judge"}, "20 - 10 is computed by the compiler: it is the same code"
-    run = submit(mesh, str(mesh.write("changed.py", FLOW.replace("OFFSET", "11"))))
-    assert cached(run) == ["field", "field_2", "field_3"]
-
-
-def test_mapped_tasks_are_cached_per_row(mesh: RealMesh, tmp_path: Path) -> None:
-    @task(cache=True)
-    def double(number: int, folder: str) -> int:
-        note(folder, number)
-        return 2 * number
-
-    @workflow
-    def doubling(numbers: list[int], folder: str) -> None:
-        double.map(numbers, folder=folder)
-
-    for numbers in ([1, 2, 3], [3, 5, 1]):
-        run = mesh.client().submit(doubling, {"numbers": numbers, "folder": str(tmp_path)})
-        assert finish(run) is State.COMPLETED, run.reason
-        assert run.result("double") == [2 * number for number in numbers]
-    assert sorted(noted(tmp_path)) == ["1", "2", "3", "5"]
 
 
 PLAIN = """

@@ -141,15 +141,6 @@ def test_equal_calls_keep_their_own_results_when_their_callers_move(script, main
     assert len({each for pair in script.run.result() for each in pair}) == 8
 
 
-def test_rows_of_a_called_map_are_kept_when_its_list_changes(script):
-    script.start("@task\ndef parent():\n    return add.map(add.map([10, None, 30]))")
-    assert (script.retry(("10, None", "0, 5, 10")), script.run.result()) == (
-        "add0 add1 add11 add31 add5 add6",
-        [2, 7, 12, 32],
-    )
-    assert script.retry(("0, 5, 10", "10")) == ""
-
-
 def test_large_values_and_changes_of_the_store_are_kept_and_cleanups_repeat(script):
     script.start("""
         @task

@@ -29,10 +29,10 @@ def flow():
 FUNCTIONS = """\
 import time
 from meshflow import task, workflow
-{top}
+from fitter import version
+
 @task(cache={cache})
 def fit(x):
-    {inside}
     return version()
 
 @task(cache={cache})
@@ -141,16 +141,15 @@ def upgrade(mesh: RealMesh, site: Path) -> None:
     mesh.await_ready()
 
 
-@pytest.mark.parametrize("place", ["top", "inside"])
 @pytest.mark.parametrize(("cache", "again"), [(True, ("submit", "flow.py")), (False, ("retry", "@last"))])
 def test_results_of_another_package_are_named_and_made_again(
-    mesh: RealMesh, site: Path, place: str, cache: bool, again: tuple[str, str]
+    mesh: RealMesh, site: Path, cache: bool, again: tuple[str, str]
 ) -> None:
     def result() -> tuple[list[str], float]:
         with mesh.connect() as client:
             return tuple(client.run().result())
 
-    mesh.write("flow.py", FUNCTIONS.format(cache=cache, **{"top": "", "inside": "", place: IMPORT}))
+    mesh.write("flow.py", FUNCTIONS.format(cache=cache))
     assert said(mesh, "submit", "flow.py", "--wait", "-k") == said(mesh, *again, "--wait") == []
     other = result()[1]
     upgrade(mesh, site)

@@ -9,7 +9,6 @@ from meshflow.attempts.attempt import TaskAttempt
 from meshflow.errors import RequestFailed, UsageError
 from meshflow.models import calling
 from meshflow.pickling import run_data
-from meshflow.processes.runner.node_link import TaskClient
 from meshflow.processes.runner.task_caller import CallsRefused, TaskCaller
 from meshflow.protocol import wire
 from meshflow.protocol.earlier_calls import EarlierCall, EarlierCalls
@@ -76,7 +75,7 @@ class RecordedOwner:
         Raises:
             UsageError: it needs a result that the run does not have.
         """
-        make_caller = partial(TaskCaller, cast(TaskClient, self), attempt, may_forward=False)
+        make_caller = partial(TaskCaller, self, attempt, may_forward=False)
         calling.make_caller = make_caller if attempt.may_call else None
         run_data.fetch_for_task = fetch
         try:

@@ -1,7 +1,8 @@
 """Runs a recorded task in this process, through the pipeline of attempts with a `DebugHost`.
 
 Invariants:
-1. The task gets stand-ins for all through which MeshFlow would write (`stand_ins.py`, `volumes/diversion.py`).
+1. The task gets stand-ins for all through which MeshFlow would write (`stand_ins.py`, `tasks/local_staging.py`,
+   `volumes/diversion.py`).
 2. Afterwards the process has its own modules, variables, folder, settings of libraries and random numbers again.
 """
 

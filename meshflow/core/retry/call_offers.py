@@ -1,7 +1,7 @@
 """What a retry offers to the callers that run again, and to the tasks that they call.
 
 The calls are only known when the current code makes them. So each earlier result is saved in the new run under its
-path. The called task looks for it there, and checks whether it holds (`processes/runner/offers.py`).
+path. The called task looks for it there, and checks whether it holds (`attempts/earlier_calls.py`).
 """
 
 from collections.abc import Collection, Iterable, Iterator, Sequence

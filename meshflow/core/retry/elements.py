@@ -2,7 +2,7 @@
 
 The new list is only known when the run has split it. So the end of each completed instance is saved in the new run
 under a digest of its row. The new instance looks for it there, and checks its dependencies
-(`processes/runner/cache_client.py`).
+(`attempts/earlier_rows.py`).
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping

@@ -1,21 +1,17 @@
 """Identifies the calls of one attempt by their content, and packs their tasks."""
 
 from collections import Counter
-from collections.abc import Mapping
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from meshflow.errors import UsageError
 from meshflow.fingerprints.digest import digest_of
 from meshflow.fingerprints.fingerprint import Fingerprints
 from meshflow.ids import short_digest
-from meshflow.labels import arguments_label
-from meshflow.models.task import BaseTask
-from meshflow.models.wiring import ValueOf, map_leaves
 from meshflow.packing.bundles import Bundle
 from meshflow.processes.runner.call_settings import CallSettings
 from meshflow.protocol import wire
 from meshflow.protocol.task_calls import StartCall
-from meshflow.tasks.call_wiring import WiredCall
+from meshflow.tasks.call_wiring import WiredCall, given_to, label_of
 from meshflow.tasks.wait_task import WaitTask
 
 MAX_CALL_BYTES = 8 * 1024 * 1024
@@ -47,7 +43,7 @@ class CallRequests:
         # The fingerprint of a task with unusual objects is empty.
         code = [fingerprints.of(task).digest or self._pack(call, fingerprints)[0] for task in tasks]
         graph = [task.name for task in call.dag.tasks], call.dag.edges, result
-        site = digest_of(([*map(_given_to, tasks)], [each._site for each in earlier]))
+        site = digest_of(([*map(given_to, tasks)], [each._site for each in earlier]))
         content = self._salt + repr((code, site, graph, [each._key for each in earlier]))
         is_unrepeatable = any(task.job_options.at_most_once for task in tasks)
         self._unrepeatable[result] += is_unrepeatable
@@ -87,7 +83,7 @@ class CallRequests:
             )
         arguments = {name: each._key for name, each in call.arguments.items()}
         key, site, position = identity
-        return StartCall(key, site, encoded, payloads, arguments, _label(call), is_cleanup, position)
+        return StartCall(key, site, encoded, payloads, arguments, label_of(call), is_cleanup, position)
 
     def _pack(self, call: WiredCall, fingerprints: Fingerprints) -> tuple[dict[str, str], dict[str, bytes]]:
         """The digest of the bundle of each task, and the bundles."""
@@ -97,22 +93,3 @@ class CallRequests:
             tasks, cached, self._settings.setting_of, is_warm=bool(self._settings.profile.warm)
         )
         return dict(zip([task.name for task in tasks], digests, strict=True)), payloads
-
-
-def _given_to(task: BaseTask) -> object:
-    """Without the lists of a map, so that a retry finds its rows if others were added or removed."""
-    own = vars(task)
-    return task.name, own.get("_arguments"), own.get("_keywords"), task.job_options.at_most_once and own.get("_lists")
-
-
-def _label(call: WiredCall) -> str:
-    """The arguments of the call of a single task, for people."""
-    task, *others = call.tasks
-    if others or task.splits is not None:
-        return ""
-
-    def named(leaf: Any) -> Any:
-        return f"<{call.arguments[leaf.task].name}>" if isinstance(leaf, ValueOf) else leaf
-
-    own: Mapping[str, Any] = vars(task)
-    return arguments_label(*map_leaves((own.get("_arguments", ()), own.get("_keywords", {})), named))

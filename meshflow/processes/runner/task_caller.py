@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import cached_property, partial
 from types import CodeType
-from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn, Protocol, TypeVar
 
 from meshflow.attempts.attempt import AttemptEnd, TaskAttempt
 from meshflow.dependencies.observer import observer
@@ -30,7 +30,6 @@ from meshflow.pickling.error_copies import unpickle_error, with_type_of
 from meshflow.processes.runner.call_requests import CallRequests, Identity
 from meshflow.processes.runner.call_settings import CallSettings
 from meshflow.processes.runner.ended_calls import EndedCalls
-from meshflow.processes.runner.node_link import TaskClient
 from meshflow.protocol import wire
 from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State, Value
@@ -70,10 +69,23 @@ class RunStopping(CallsRefused):
     """Ends a task whose calls cannot run, because its run is stopping."""
 
 
+class CallClient(Protocol):
+    """How a caller reaches its run; see `TaskClient`."""
+
+    def ask_owner(self, action: str, request: bytes) -> bytes:
+        """The encoded answer to a request of `protocol/task_calls.py`."""
+
+    def ask(self, request: GetBlob) -> object:
+        """Read from the store."""
+
+    def save_data(self, key: str, content: memoryview) -> None:
+        """Store large data of a call with the run."""
+
+
 class TaskCaller:
     """The calls of one attempt. Any thread may use it."""
 
-    def __init__(self, client: TaskClient, attempt: TaskAttempt, *, may_forward: bool = True) -> None:
+    def __init__(self, client: CallClient, attempt: TaskAttempt, *, may_forward: bool = True) -> None:
         task = attempt.task
         job = attempt.job
         bundle = attempt.bundle
