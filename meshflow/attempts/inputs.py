@@ -20,6 +20,7 @@ from meshflow.packing.datasets import dump_inline, load_data
 from meshflow.packing.rows import dump_rows, row_data
 from meshflow.pickling.buffers import LARGE_BYTES, OutOfBandPickle
 from meshflow.protocol.graph import AFTER_FILES_SLOT
+from meshflow.protocol.job_adapter import write_row_needs
 from meshflow.protocol.jobs import InstanceJob, SingleJob, TaskJob
 from meshflow.protocol.keys import value_key
 from meshflow.protocol.outcomes import Cause, Outcome
@@ -93,7 +94,7 @@ def split_of(task: Mappable, job: TaskJob, files: dict[str, MemoryFile]) -> tupl
     except RowsUnknown:
         return AttemptEnd(State.QUEUED, Outcome(Cause.DECLINED), b"", None, links={}), None
     needs = RowNeeds(f"task {task.name!r}", task.job_options.timeout, task.job_need_functions)
-    lines = "\n".join([needs.of(*row) or " " for row in split.rows]) if task.job_need_functions else ""
+    lines = write_row_needs([needs.of(*row) for row in split.rows]) if task.job_need_functions else ""
     result = empty_map_result()
     if task._foretells:
         result[FORESIGHT_KEY] = split.foresight

@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING
 from meshflow.cli.base import hint
 from meshflow.core.shortfall import shortfall_among
 from meshflow.errors import WorkflowError
+from meshflow.protocol.job_adapter import read_needs
 from meshflow.protocol.limits import limit_of
 from meshflow.protocol.records import State
-from meshflow.protocol.resources import amounts_of, cpus_of, has_named
 from meshflow.session.runs.part import Part, restricted
 from meshflow.session.runs.unmet_needs import tasks_with_needs, unmet_needs
 
@@ -37,16 +37,17 @@ class LoneNode:
         mesh.connect()
         dags = restricted(submission, part).dags.values()
         if unmet_needs(dags, mesh) and (unmet := unmet_needs(dags, mesh, _spared(submission, part))):
-            named = _NAMED_FIX * any(has_named(task.needs) for task in tasks_with_needs(dags))
+            named = _NAMED_FIX * any(read_needs(task.needs).named for task in tasks_with_needs(dags))
             raise WorkflowError(f"{'; '.join(each.text for each in unmet)}; {_FIX}{named}")
         for limit in [limit_of(text) for member in mesh.living() for text in member.limits]:
-            if any(limit.name in amounts_of(task.needs) for task in tasks_with_needs(dags)):
+            if any(limit.name in read_needs(task.needs).amounts for task in tasks_with_needs(dags)):
                 hint(f"note: this run counts the limit {limit.name!r} for itself; to share it, use meshflow submit")
         slots = max(member.slots for member in mesh.living())
-        wide = [task for task in tasks_with_needs(dags) if cpus_of(task.needs) > slots]
+        wide = [task for task in tasks_with_needs(dags) if read_needs(task.needs).slots > slots]
         if wide:
             task, others = wide[0], ", and so do other tasks" if len(wide) > 1 else ""
-            hint(f"note: task {task.name!r} needs {cpus_of(task.needs)} cpus, and runs with the {slots} here{others}")
+            cpus = read_needs(task.needs).cpus
+            hint(f"note: task {task.name!r} needs {cpus} cpus, and runs with the {slots} here{others}")
 
     def check(self, view: "RunView") -> None:
         """Notice needs that are only known during the run.
@@ -60,7 +61,7 @@ class LoneNode:
         tasks = [task for dag in view.dags.values() for task in dag.tasks]
         if any(task.state is State.RUNNING for task in tasks):
             return
-        queued = {(task.needs, task.queue): task for task in tasks if task.state is State.QUEUED}
+        queued = {(read_needs(task.needs), task.queue): task for task in tasks if task.state is State.QUEUED}
         members = [report.member for report in self._mesh.nodes()] if queued else []
         lacks = [(task, shortfall_among(*key, members)) for key, task in queued.items()]
         before, self._stuck = self._stuck, [task.name for task, lack in lacks if lack]

@@ -13,6 +13,7 @@ from meshflow.ids import is_calls, workflow_of
 from meshflow.models.option_table import read_options
 from meshflow.protocol import catalog
 from meshflow.protocol.catalog import LEDGERS, LIMITS
+from meshflow.protocol.job_adapter import read_needs
 from meshflow.protocol.limits import MAX_LIMITS, Limit
 from meshflow.protocol.member import Member
 from meshflow.protocol.permits import LEDGER
@@ -111,7 +112,10 @@ class Limits:
             names = {attempt: name for attempt, name, _ in status.running}
             for attempt, needs, _ in [each for each in status.booked if each[0] in names]:
                 job = names[attempt], "" if is_calls(attempt.run) else workflow_of(attempt.run)
-                found += [(of, LimitHolder(status.member.name, count, *job)) for of, count in amounts_of(needs).items()]
+                found += [
+                    (of, LimitHolder(status.member.name, count, *job))
+                    for of, count in read_needs(needs).amounts.items()
+                ]
         for entry in LEDGERS.read(self._mesh.perform([catalog.load(LEDGER)])[0]):
             for silent in [each for each in entry.value.ledger.holders if each.node not in statuses]:
                 places = sum((Counter(dict(permit.places)) for permit in silent.permits), Counter[str]())

@@ -19,7 +19,8 @@ from meshflow.fingerprints.reach import Reach
 from meshflow.models import job_needs
 from meshflow.models.job_needs import PerElement
 from meshflow.protocol.directives import NO_DIRECTIVES
-from meshflow.protocol.resources import CPUS, MEMORY, amounts_of
+from meshflow.protocol.job_adapter import read_needs
+from meshflow.protocol.resources import CPUS, MEMORY
 from meshflow.system.bash_syntax import shell_for
 from meshflow.system.process_group import Sink, StopSignal
 from meshflow.tasks.command_step import Command, CommandStep, Execute, Launch
@@ -111,7 +112,7 @@ class ContainerTask(CommandStep):
         if self._is_traced(NO_DIRECTIVES):
             raise UsageError(f"task {self.name!r} runs in a container, which cannot be traced; give it trace=False")
         cpus = self._given.get("cpus")
-        self._memory_bytes = amounts_of(self.job_needs).get(MEMORY)
+        self._memory_bytes = read_needs(self.job_needs).memory_bytes or None
         self._cpus = None if callable(cpus) else cpus
 
     def _changed(self, name: str, changes: Mapping[str, Any]) -> Self:
@@ -170,7 +171,7 @@ class ContainerTask(CommandStep):
             yield execute
 
     def _spec(self, image: str, command: tuple[str, ...], folder: str, linked: Sequence[Mount] = ()) -> ContainerSpec:
-        granted = amounts_of(job_needs.granted)
+        granted = job_needs.granted.amounts
         of_element = {name: granted.get(name) for name in self.job_need_functions}
         targets = {each.target for each in self._mounts}
         return ContainerSpec(

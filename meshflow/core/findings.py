@@ -7,7 +7,8 @@ from typing import TypeVar
 
 from meshflow.protocol.inspection import Cause, Contacts, Disk, Facts, Failure, Port, Software
 from meshflow.protocol.member import Member, Status
-from meshflow.protocol.resources import DURATION, GPUS, amounts_of, lacking, size_text, total_of
+from meshflow.protocol.needs import NO_NEEDS, Needs
+from meshflow.protocol.resources import DURATION, GPUS, lacking, size_text, total_of
 from meshflow.protocol.structs import Struct, field
 
 K = TypeVar("K")
@@ -52,7 +53,7 @@ class Use(Struct):
 
     workflow: str
     queue: str
-    needs: str = ""
+    needs: Needs = NO_NEEDS
     folder: str = ""
     module: str = ""
 
@@ -103,8 +104,8 @@ class Site(Struct, frozen=False):
     def could_run(self, use: Use) -> bool:
         """Whether it may get the tasks that have had this use."""
         if self.member is None:
-            return not self.is_client and use.queue == "task" and not amounts_of(use.needs).get(GPUS)
-        return use.queue in self.member.queues and not lacking(amounts_of(use.needs), total_of(self.member))
+            return not self.is_client and use.queue == "task" and not use.needs.gpus
+        return use.queue in self.member.queues and not lacking(use.needs.amounts, total_of(self.member))
 
 
 def is_loopback(address: str) -> bool:

@@ -8,7 +8,8 @@ Tasks with `resumes` are ended when the drain begins, and have until the cut to 
 import math
 import random
 
-from meshflow.protocol.resources import DURATION, amounts_of, to_text
+from meshflow.protocol.needs import Needs
+from meshflow.protocol.structs import replace
 
 IDLE_S = 300.0
 """A guest leaves after this time without work, unless it is given another one."""
@@ -28,14 +29,15 @@ def longest_task_s(lifetime_s: float) -> int:
     return int(lifetime_s - cut_lead_s(lifetime_s) - _drain_lead_s(lifetime_s))
 
 
-def needs_after_cut(needs: str, ran_s: float, lifetime_s: float) -> str:
+def needs_after_cut(needs: Needs, ran_s: float, lifetime_s: float) -> Needs | None:
     """The needs of a task that a guest has cut: twice the time that it had, but not more than a new guest has, unless
-    it had that. Empty: it has run so briefly that nothing is learned."""
+    it had that. None: it has run so briefly that nothing is learned."""
     if ran_s < _drain_lead_s(lifetime_s):
-        return ""
-    amounts, longest_s, twice_s = amounts_of(needs), longest_task_s(lifetime_s), max(1, int(2 * ran_s))
+        return None
+    longest_s = longest_task_s(lifetime_s)
+    twice_s = max(1, int(2 * ran_s))
     wanted_s = twice_s if ran_s >= longest_s else min(twice_s, longest_s)
-    return to_text({**amounts, DURATION: max(wanted_s, amounts.get(DURATION, 0))})
+    return replace(needs, duration_s=max(wanted_s, needs.duration_s))
 
 
 class Lifetime:

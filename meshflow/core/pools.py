@@ -26,8 +26,10 @@ from meshflow.core.dispatch.placement import owner_of
 from meshflow.core.lifetime import cut_lead_s, longest_task_s
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.client_messages import NodeStatus
+from meshflow.protocol.job_adapter import read_needs
 from meshflow.protocol.limits import limit_of
 from meshflow.protocol.member import Member, PoolOffer
+from meshflow.protocol.needs import Needs
 from meshflow.protocol.pools import Failure, Phase, Pool, PoolJob
 from meshflow.protocol.resources import CPUS, DURATION, MAX_AMOUNT, MEMORY, Amounts, amounts_of, lacking, to_text
 from meshflow.protocol.structs import replace
@@ -53,7 +55,7 @@ _QUEUED, _RUNNING = ("PENDING", "PEND", "Q"), ("RUNNING", "RUN", "R")
 _JOIN_S = 50.0
 """A job that runs should have joined after this time. With the default `poll_s`, the next list shows it."""
 
-Demand = Mapping[tuple[str, str], float]
+Demand = Mapping[tuple[str, Needs], float]
 """The number of waiting tasks and calls, by queue and needs."""
 
 
@@ -127,27 +129,27 @@ def _activity(pool: Pool) -> str:
 
 def demand_of(statuses: Sequence[NodeStatus]) -> Demand:
     """What waits for a slot."""
-    demand = Counter[tuple[str, str]]()
+    demand = Counter[tuple[str, Needs]]()
     for status in statuses:
         for queue, needs, count in () if status.is_behind else status.demand:
-            demand[queue, needs] += count
+            demand[queue, read_needs(needs)] += count
     for calls in dict.fromkeys(calls for status in statuses for calls in status.calls):
-        demand[calls.queue, calls.needs] += 0 if calls.needs_permanent_node else calls.waiting_count
+        demand[calls.queue, read_needs(calls.needs)] += 0 if calls.needs_permanent_node else calls.waiting_count
     return _within_limits(demand, statuses)
 
 
-def _within_limits(demand: Counter[tuple[str, str]], statuses: Sequence[NodeStatus]) -> Demand:
+def _within_limits(demand: Counter[tuple[str, Needs]], statuses: Sequence[NodeStatus]) -> Demand:
     """Every node has the limits of the mesh, but further nodes help only the jobs that these limits let run."""
     limits = [limit_of(text) for status in statuses for text in status.member.limits]
     room = {limit.name: limit.concurrency or limit.starts for limit in limits}
-    for needs in [needs for status in statuses for _, needs, _ in status.booked] if room else ():
-        room |= {name: room[name] - count for name, count in amounts_of(needs).items() if name in room}
-    allowed = Counter[tuple[str, str]]()
+    for needs in [read_needs(text) for status in statuses for _, text, _ in status.booked] if room else ():
+        room |= {name: room[name] - count for name, count in needs.named if name in room}
+    allowed = Counter[tuple[str, Needs]]()
     for (queue, needs), count in demand.items():
-        shared = {name: amount for name, amount in amounts_of(needs).items() if name in room and amount}
+        shared = {name: amount for name, amount in needs.named if name in room}
         jobs = max(0, min([count, *(room[name] // amount for name, amount in shared.items())]))
         room |= {name: room[name] - jobs * amount for name, amount in shared.items()}
-        allowed[queue, to_text({**amounts_of(needs), **dict.fromkeys(shared, 0)}) if shared else needs] += jobs
+        allowed[queue, needs.updated(dict.fromkeys(shared, 0))] += jobs
     return allowed
 
 
@@ -158,8 +160,8 @@ def jobs_wanted(pools: Sequence[Pool], demand: Demand) -> dict[str, int]:
     for pool in pools:
         size, room, load = size_of(pool), _room(pool), 0.0
         for (queue, needs), count in () if is_paused(pool) or pool.is_closed else left.items():
-            amounts = {CPUS: 1, **amounts_of(needs)}
-            if queue in pool.template.queues and not lacking(amounts, size):
+            amounts = {CPUS: 1, **needs.amounts}
+            if queue in pool.template.queues and not needs.borrowed and not lacking(amounts, size):
                 at_once = min(size[name] // amount for name, amount in amounts.items() if amount and name != DURATION)
                 left[queue, needs] = max(0.0, count - max(0.0, room - load) * at_once)
                 load += count / at_once

@@ -22,18 +22,18 @@ from meshflow.protocol.catalog import Entry, Recurring
 from meshflow.protocol.folders import rebind_command
 from meshflow.protocol.graph import DagSpec, Edge
 from meshflow.protocol.inbox import ValueWait
+from meshflow.protocol.job_adapter import read_needs
 from meshflow.protocol.limits import Limit, limit_of
 from meshflow.protocol.member import HostPath, PoolOffer
+from meshflow.protocol.needs import Needs
 from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.resources import (
     CPUS,
     DURATION,
-    MEMORY,
     Amounts,
     amount_text,
     amounts_of,
-    cpus_of,
     lacking,
     size_text,
 )
@@ -205,7 +205,7 @@ class Booking(NamedTuple):
     """What a running task has."""
 
     task: str
-    needs: str
+    needs: Needs
     is_lending: bool = False
     """Whether it waits for other work, which may have its cpus meanwhile."""
     run: str = ""
@@ -249,12 +249,12 @@ class Node(NamedTuple):
     @property
     def busy_slots(self) -> int:
         """The number of slots that its tasks take."""
-        return len(self.running) + sum(-1 if each.is_lending else cpus_of(each.needs) - 1 for each in self.bookings)
+        return len(self.running) + sum(-1 if each.is_lending else each.needs.slots - 1 for each in self.bookings)
 
     def free(self) -> dict[str, int]:
         """What its tasks leave."""
         free = dict(amounts_of(self.resources))
-        for name, count in [each for booking in self.bookings for each in amounts_of(booking.needs).items()]:
+        for name, count in [each for booking in self.bookings for each in booking.needs.amounts.items()]:
             if name in free and name != DURATION:
                 free[name] -= count
         return free | {CPUS: self.slots - self.busy_slots}
@@ -373,15 +373,16 @@ def _waits_for_better_node(task: Task, wait: Wait) -> str:
 
 def _of_nodes(task: Task, subject: str, nodes: Sequence[Node]) -> Reason:
     """Why a queued task has no slot on one of these nodes."""
-    reason = of_needs(task.queue, task.needs, subject, nodes, task.queued_at)
-    if not task.at_most_once or DURATION in amounts_of(task.needs):
+    needs = read_needs(task.needs)
+    reason = of_needs(task.queue, needs, subject, nodes, task.queued_at)
+    if not task.at_most_once or needs.duration_s:
         return reason
     permanent = [node._replace(pools=()) for node in nodes if not node.is_guest]
-    own = of_needs(task.queue, task.needs, subject, permanent, task.queued_at)
+    own = of_needs(task.queue, needs, subject, permanent, task.queued_at)
     return own if own == reason else replace(own, text=f"{own.text}; {NO_GUESTS}")
 
 
-def of_needs(queue: str, needs: str, subject: str, nodes: Sequence[Node], since: float | None = None) -> Reason:
+def of_needs(queue: str, needs: Needs, subject: str, nodes: Sequence[Node], since: float | None = None) -> Reason:
     """Why a task with these needs waits on a queue."""
     able = [node for node in nodes if queue in node.queues and not node.is_draining]
     pools = [pool for node in nodes if not node.is_draining for pool in node.pools if queue in pool.queues]
@@ -395,15 +396,15 @@ def of_needs(queue: str, needs: str, subject: str, nodes: Sequence[Node], since:
         return Reason("no_node_with_resource", subject, f"waits: it {lack.text}", since, fix=lack.fix)
     if pools and shortfall(needs, queue, present):
         return _of_pools([pool for pool in pools if not shortfall(needs, queue, (), [pool])], subject, since)
-    amounts = amounts_of(needs)
+    amounts = needs.amounts
     fitting = [node for node in able if node.resources and not lacking(amounts, amounts_of(node.resources))]
-    lacks = [(lacking({**amounts, CPUS: min(cpus_of(needs), node.slots)}, node.free()), node) for node in fitting]
+    lacks = [(lacking({**amounts, CPUS: min(needs.slots, node.slots)}, node.free()), node) for node in fitting]
     names, node = min(lacks, key=lambda each: len(each[0]))
     if text := _of_mesh_limits(amounts, [*map(limit_of, limits)], nodes, has_room=not names):
         return Reason("limit_reached", subject, text, since, fix="meshflow limits")
-    if not names or (names == [CPUS] and cpus_of(needs) == 1):
+    if not names or (names == [CPUS] and needs.slots == 1):
         return of_queue(queue, subject, [node], since)
-    users = [each for each in node.bookings if any(name != CPUS and name in amounts_of(each.needs) for name in names)]
+    users = [each for each in node.bookings if any(name != CPUS and name in each.needs.amounts for name in names)]
     wanted = " and ".join(amount_text(name, amounts.get(name, 1)) for name in names)
     text = (
         f"waits for {wanted}: on {node.name} in use by {format_names([each.title for each in users] or node.running)}"
@@ -417,10 +418,10 @@ def _of_mesh_limits(needs: Amounts, limits: Sequence[Limit], nodes: Sequence[Nod
     """The limit for which a task waits; empty: none. A task that a node has room for can only lack a permit."""
     texts = []
     for limit in [each for each in limits if each.name in needs]:
-        holders = [(each, node) for node in nodes for each in node.bookings if limit.name in amounts_of(each.needs)]
+        holders = [(each, node) for node in nodes for each in node.bookings if limit.name in each.needs.amounts]
         held_by = format_names([f"{each.title} on {node.name}" for each, node in holders])
         texts.append(f"the limit {limit.name!r} of the mesh ({limit.describe()}){held_by and f', held by {held_by}'}")
-        if 0 < limit.concurrency < needs[limit.name] + sum(amounts_of(each.needs)[limit.name] for each, _ in holders):
+        if 0 < limit.concurrency < needs[limit.name] + sum(each.needs.amounts[limit.name] for each, _ in holders):
             is_nested = all(each.is_lending for each, _ in holders)
             hint = "; every holder waits for other tasks, so cancel one if they wait for each other" * is_nested
             return f"waits for {texts[-1]}{hint}"
@@ -440,12 +441,12 @@ def _of_pools(fitting: Sequence[PoolOffer], subject: str, since: float | None) -
 def of_raises(tasks: Sequence[Task]) -> list[Reason]:
     """The option that each task should have which has run out of memory; for a map, that of its largest instance."""
     largest: dict[str, Task] = {}
-    for task in sorted((task for task in tasks if task.raises), key=lambda task: amounts_of(task.needs)[MEMORY]):
+    for task in sorted((task for task in tasks if task.raises), key=lambda task: read_needs(task.needs).memory_bytes):
         if task.state is not State.FAILED:  # Its reason says what helps.
             largest[task.name.partition("[")[0]] = task
     found = []
     for task in largest.values():
-        option = memory_option(amounts_of(task.needs)[MEMORY])
+        option = memory_option(read_needs(task.needs).memory_bytes)
         text = f"ran out of memory and was tried again with more; to spare such attempts, give it {option}"
         found.append(Reason("more_memory", subject_of(task), text))
     return found
@@ -682,7 +683,7 @@ def _of_groups(
 def _group_of(task: Task, nodes: Sequence[Node], wait: Wait) -> object:
     """Tasks with the same sentence share a reason. So do the instances of a map that only need other amounts."""
     reason = of_waiting(task, "", nodes, wait)
-    return task.queue, reason.code, (task.limit, *amounts_of(task.needs)) if task.needs else reason.text
+    return task.queue, reason.code, (task.limit, *read_needs(task.needs).amounts) if task.needs else reason.text
 
 
 def _of_delayed(tasks: Sequence[Task]) -> list[Reason]:

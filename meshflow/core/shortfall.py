@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from meshflow.protocol.limits import limit_of
 from meshflow.protocol.member import Member, PoolOffer
+from meshflow.protocol.needs import Needs
 from meshflow.protocol.resources import (
     BUILT_IN,
     CPUS,
@@ -34,7 +35,7 @@ class Shortfall(NamedTuple):
 
 
 def shortfall(
-    needs: str,
+    needs: Needs,
     queue: str,
     nodes: Sequence[tuple[str, str]],
     pools: Sequence[PoolOffer] = (),
@@ -42,7 +43,7 @@ def shortfall(
 ) -> Shortfall | None:
     """`nodes` are the names and resources of those that serve the queue. None: one of them fits, or the jobs of one of
     the `pools` do. `limits` are as in `Member`."""
-    amounts = amounts_of(needs)
+    amounts = needs.amounts
     of_node = dict(amounts)
     for limit in map(limit_of, limits):
         of_node.pop(limit.name, None)  # Every node gets permits for the limits of the mesh.
@@ -72,7 +73,7 @@ def shortfall(
     )
 
 
-def shortfall_among(needs: str, queue: str, members: Iterable[Member]) -> Shortfall | None:
+def shortfall_among(needs: Needs, queue: str, members: Iterable[Member]) -> Shortfall | None:
     """The same for these living members."""
     able = [member for member in members if not member.is_draining]
     limits = [text for member in able for text in member.limits]
@@ -80,21 +81,21 @@ def shortfall_among(needs: str, queue: str, members: Iterable[Member]) -> Shortf
     return shortfall(needs, queue, serving, [pool for member in able for pool in pools_of(member)], limits)
 
 
-def kept_by_parent(needs: str, queue: str, granted: str, members: Sequence[Member]) -> str:
+def kept_by_parent(needs: Needs, queue: str, granted: Needs, members: Sequence[Member]) -> str:
     """What a job needs of the `granted` amounts of the task that waits for it, if no other node can help; otherwise
     empty."""
-    kept = {name: count for name, count in amounts_of(granted).items() if name not in (CPUS, DURATION)}
+    if granted.borrowed:
+        return ""
+    kept = {name: count for name, count in granted.amounts.items() if name not in (CPUS, DURATION)}
     homes = [member for member in members if not lacking(kept, total_of(member))]
-    fitting = [
-        member for member in members if queue in member.queues and not lacking(amounts_of(needs), total_of(member))
-    ]
+    fitting = [member for member in members if queue in member.queues and not lacking(needs.amounts, total_of(member))]
     for limit in map(limit_of, homes[0].limits if homes else ()):
-        if limit.name in kept and 0 < limit.concurrency < kept[limit.name] + amounts_of(needs).get(limit.name, 0):
-            return amount_text(limit.name, amounts_of(needs).get(limit.name, 0))
+        if limit.name in kept and 0 < limit.concurrency < kept[limit.name] + needs.amounts.get(limit.name, 0):
+            return amount_text(limit.name, needs.amounts.get(limit.name, 0))
     if len(homes) != 1 or fitting != homes:
         return ""
     left = {name: count - kept.get(name, 0) for name, count in total_of(homes[0]).items()}
-    return " and ".join(amount_text(name, amounts_of(needs)[name]) for name in lacking(amounts_of(needs), left))
+    return " and ".join(amount_text(name, needs.amounts[name]) for name in lacking(needs.amounts, left))
 
 
 def _similar(name: str, offered: list[str]) -> str:

@@ -28,7 +28,7 @@ from meshflow.protocol.graph import (
     check_graph,
     compact,
 )
-from meshflow.protocol.resources import has_named
+from meshflow.protocol.job_adapter import read_needs
 from meshflow.protocol.structs import replace
 
 if TYPE_CHECKING:
@@ -304,7 +304,7 @@ def _shape(task: BaseTask, payload: str, fingerprint: str, *, persist: bool) -> 
         wait_name=task._wait_name,
         wait_s=task._wait_s,
         wait_type=task._wait_type,
-        may_lend=bool(needs) and has_named(needs) and task._has_callees(),
+        may_lend=bool(read_needs(needs).named) and task._has_callees(),
     )
 
 

@@ -1,7 +1,6 @@
 """The options that say what a task or call needs: `cpus`, `memory`, `gpus`, `duration`, `needs` and `environment`.
 
-They are checked where they are written. The amounts become the text of `protocol/resources.py`, and are no part of a
-fingerprint.
+They are checked where they are written. The amounts become `Needs`, and are no part of a fingerprint.
 """
 
 import math
@@ -13,7 +12,9 @@ from typing import Any, TypeAlias, TypedDict, TypeVar
 from meshflow.config.durations import Duration
 from meshflow.errors import UsageError
 from meshflow.models.option_table import read_options
-from meshflow.protocol.resources import DURATION, MEMORY, amounts_of, to_text
+from meshflow.protocol.needs import NO_NEEDS, Needs
+from meshflow.protocol.resources import DURATION
+from meshflow.protocol.structs import replace
 
 T = TypeVar("T")
 
@@ -23,7 +24,7 @@ PerElement: TypeAlias = T | Callable[..., T | None] | None
 _MAX_EXACT = 256
 """After this number of different needs in a map, sizes and times are rounded, because each costs its owner memory."""
 
-granted = ""
+granted = NO_NEEDS
 """What the node has set aside for the task that runs in this process."""
 
 
@@ -60,8 +61,8 @@ def environment_name(subject: str, value: object) -> str:
     return read_options(subject, {"environment": value})["environment"] or ""
 
 
-def split_needs(subject: str, timeout: float | None, options: Mapping[str, Any]) -> tuple[str, dict[str, Any]]:
-    """The text of the options that have values, and the options that are functions. `subject` begins a message.
+def split_needs(subject: str, timeout: float | None, options: Mapping[str, Any]) -> tuple[Needs, dict[str, Any]]:
+    """The needs from the options that have values, and the options that are functions. `subject` begins a message.
 
     Raises:
         UsageError: an option is out of its range.
@@ -77,7 +78,7 @@ def split_needs(subject: str, timeout: float | None, options: Mapping[str, Any])
             f"{subject}: duration is {options[DURATION]!r}, but timeout={timeout:g} ends it before that; raise "
             "timeout, or lower duration"
         )
-    return to_text(amounts), functions
+    return Needs.of(amounts), functions
 
 
 class RowNeeds:
@@ -85,23 +86,22 @@ class RowNeeds:
 
     def __init__(self, subject: str, timeout: float | None, functions: Mapping[str, Any]) -> None:
         self._subject, self._timeout, self._functions = subject, timeout, functions
-        self._known: set[str] = set()
+        self._known: set[Needs] = set()
 
-    def of(self, *row: object, **keywords: object) -> str:
-        """The text of their results.
+    def of(self, *row: object, **keywords: object) -> Needs:
+        """The needs from their results.
 
         Raises: as `split_needs`, and all exceptions of the functions.
         """
         values = {option: function(*row, **keywords) for option, function in self._functions.items()}
-        text, unread = split_needs(f"{self._subject}, for {_short(row)}", self._timeout, values)
+        needs, unread = split_needs(f"{self._subject}, for {_short(row)}", self._timeout, values)
         if unread:
             raise UsageError(f"{self._subject}: the function for {', '.join(unread)} has returned a function")
         if len(self._known) < _MAX_EXACT:
-            self._known.add(text)
-        if text in self._known:
-            return text
-        amounts = amounts_of(text)
-        return to_text({**amounts, **{name: _rounded_up(amounts.get(name, 0)) for name in (MEMORY, DURATION)}})
+            self._known.add(needs)
+        if needs in self._known:
+            return needs
+        return replace(needs, memory_bytes=_rounded_up(needs.memory_bytes), duration_s=_rounded_up(needs.duration_s))
 
 
 def _short(row: Sequence[object]) -> str:

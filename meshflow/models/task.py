@@ -24,6 +24,7 @@ from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import MultiTaskData, TaskData, compose, to_parts
 from meshflow.protocol.directives import Directives
 from meshflow.protocol.inbox import ValueWait
+from meshflow.protocol.job_adapter import write_needs
 from meshflow.protocol.limits import Limit, limit_of
 
 
@@ -269,9 +270,9 @@ class BaseTask:
             self._skips_failed = True
 
     def _set_job_needs(self, name: str, options: Mapping[str, Any]) -> None:
-        text, functions = split_needs(f"task {name!r}", self._job_options.timeout, options)
-        if text:
-            self._job_needs = needs_text(text)
+        needs, functions = split_needs(f"task {name!r}", self._job_options.timeout, options)
+        if needs:
+            self._job_needs = needs_text(write_needs(needs))
         if environment := environment_name(f"task {name!r}", options.get("environment")):
             self._job_environment = environment
         if functions:
@@ -339,7 +340,7 @@ class BaseTask:
 
     @property
     def job_needs(self) -> str:
-        """What each attempt needs (`protocol/resources.py`); empty: one slot."""
+        """What each attempt needs, as in `cpus=4 gpus=1`; empty: one slot."""
         return self._job_needs
 
     @property

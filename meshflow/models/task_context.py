@@ -4,7 +4,6 @@ from dataclasses import asdict, dataclass
 
 from meshflow.errors import UsageError
 from meshflow.models import job_needs
-from meshflow.protocol.resources import cpus_of
 
 progress_cells: "memoryview[float] | list[float]" = [0.0] * 3
 """Done, total (0: unknown) and `task_number`. In a task process, these are shared memory that the node reads at
@@ -29,7 +28,7 @@ class TaskContext:
     @property
     def cpus(self) -> int:
         """The number of slots that the task has, and so of the threads or processes that it should start."""
-        return cpus_of(job_needs.granted)
+        return job_needs.granted.slots
 
     def progress(self, done: float, total: float | None = None) -> None:
         """Show how far the task has come, in the terminal and the dashboard. This is cheap enough for inner loops.

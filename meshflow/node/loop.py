@@ -67,6 +67,7 @@ from meshflow.protocol.key_messages import AskKeys, UseKeys
 from meshflow.protocol.keys import RESULT_PREFIXES, value_key
 from meshflow.protocol.member import NO_STORE, STARVED, HostPath
 from meshflow.protocol.messages import Finished, MembershipMessage, Message, Report, Returned, Signal
+from meshflow.protocol.needs import NO_NEEDS
 from meshflow.protocol.outcome_adapter import with_outcome
 from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.parts import DATA
@@ -473,7 +474,7 @@ class NodeLoop:
 
     def _start(self, job: Job, codes: dict[str, bytes]) -> None:
         """Fetch the large inputs of a job, then run it."""
-        if job.needs:
+        if job.needs != NO_NEEDS:
             self._limit_shelf()
         room_bytes = 0
         if isinstance(job, ChainJob):

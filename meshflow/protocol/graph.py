@@ -73,7 +73,7 @@ class TaskSpec(NamedTuple):
     """Those of `splits` of which an instance only needs the element with its own number. If such a parent is mapped
     too, the instance does not wait for the other elements."""
     needs: str = ""
-    """What each attempt needs (`resources.py`); empty: one slot."""
+    """What each attempt needs (`job_adapter.read_needs`); empty: one slot."""
     needs_code: str = ""
     """For a mapped task: the digest of the functions that compute further needs from each row; empty: it has none."""
     skip_failed: bool = False

@@ -5,13 +5,12 @@ this form; all other code has the classes of `jobs.py`.
 """
 
 from collections.abc import Callable
-from operator import attrgetter
 from typing import Any, get_args
 
 from meshflow.protocol.attempts import Attempt
-from meshflow.protocol.directives import NO_DIRECTIVES, Directives
+from meshflow.protocol.directives import NO_DIRECTIVES
 from meshflow.protocol.folders import BoundFolder
-from meshflow.protocol.job_adapter import read_directives, write_directives
+from meshflow.protocol.job_adapter import read_directives, read_needs, write_directives, write_needs
 from meshflow.protocol.jobs import BatchJob, CalledAs, ChainJob, Input, InstanceJob, Job, LeaseJob, PackJob, TaskJob
 from meshflow.protocol.native import refuse
 from meshflow.protocol.records import Value
@@ -55,16 +54,14 @@ class FlatJob(Struct, tag=45):
     recomputable: tuple[int, ...] = ()
     more_number: int = 0
 
-    @property
-    def directives(self) -> Directives:
-        """What `forced` stands for."""
-        return read_directives(self.forced)
-
 
 _EMPTY: dict[str, Any] = {"workflow": "", "payload": "", "inputs": (), "initial": None}
 """The values of the fields without a default, for the kinds that do not have them."""
 
-_FIELDS: dict[type, Callable[[object], Any]] = {kind: attrgetter(*kind.__struct_fields__) for kind in get_args(Job)}
+_DEFAULTS = FlatJob.__struct_defaults__
+"""Those of the last fields."""
+
+_KINDS = get_args(Job)
 _as_dict: Callable[[Any], dict[str, Any]] = msgspec.structs.asdict
 
 
@@ -74,28 +71,31 @@ def flatten(job: Job) -> FlatJob:
     Raises:
         ValueError: it is not a job.
     """
-    if type(job) not in _FIELDS:
+    if type(job) not in _KINDS:
         refuse("a job", job)
     fields = _EMPTY | _as_dict(job)
-    forced = write_directives(fields.pop("directives", NO_DIRECTIVES))
-    return FlatJob(**fields, forced=forced)
+    fields["forced"] = write_directives(fields.pop("directives", NO_DIRECTIVES))
+    fields["needs"] = write_needs(job.needs)
+    return FlatJob(**fields)
 
 
-def job_row(job: Job) -> tuple[Any, ...]:
-    """The fields that are written. The last ones are left out if they are empty. Raises as `flatten`."""
-    row = msgspec.structs.astuple(flatten(job))  # type: ignore[arg-type]
-    if any(row[-5:]):
-        return row
-    row = row[:-5]
-    if row[-1] or row[-2]:
-        return row
-    return row[:-2] if any(row[-6:]) else row[:-6] if job.needs else row[:-7]
+def job_row(job: Job) -> list[Any]:
+    """The fields that are written: all but the defaults at the end, which the reader adds. Raises as `flatten`."""
+    row = list(msgspec.structs.astuple(flatten(job)))  # type: ignore[arg-type]
+    for default in reversed(_DEFAULTS):
+        if row[-1] != default:
+            break
+        del row[-1]
+    return row
 
 
 def unflatten(flat: FlatJob) -> Job:
     """The job that was sent."""
     kind = _kind_of(flat)
-    return kind(**dict(zip(kind.__struct_fields__, _FIELDS[kind](flat), strict=True)))
+    fields = _as_dict(flat)
+    fields["directives"] = read_directives(flat.forced)
+    fields["needs"] = read_needs(flat.needs)
+    return kind(**{name: fields[name] for name in kind.__struct_fields__})
 
 
 def _kind_of(flat: FlatJob) -> type[Job]:

@@ -15,6 +15,7 @@ from typing import Any, Self
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.directives import NO_DIRECTIVES, Directives
 from meshflow.protocol.folders import BoundFolder
+from meshflow.protocol.needs import NO_NEEDS, Needs
 from meshflow.protocol.records import Value
 from meshflow.protocol.structs import Struct, replace
 
@@ -55,8 +56,8 @@ class _Job(Struct, kw_only=True, tag_field="kind"):
     queue: str
     profile: bytes = b""
     """What its code needs of its process (`profile.py`); empty: it is unknown."""
-    needs: str = ""
-    """What its node has booked for it (`resources.py`); empty: one slot. Packs, chains and leases have none."""
+    needs: Needs = NO_NEEDS
+    """What its node has booked for it. Packs, chains and leases have none."""
     refused_grade: int = 0
     """The node returns the job if its fit has at least this grade (`software.py`); 0: it runs the job anyway."""
     is_resumable: bool = False

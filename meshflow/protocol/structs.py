@@ -121,6 +121,7 @@ if TYPE_CHECKING:
     class Struct:
         __dataclass_fields__: ClassVar[dict[str, dataclasses.Field[Any]]]
         __struct_fields__: ClassVar[tuple[str, ...]]
+        __struct_defaults__: ClassVar[tuple[Any, ...]]
 
         def __init_subclass__(
             cls,

@@ -26,7 +26,6 @@ from meshflow.packing.calls import dump_arguments, flat_results, pack_flat, unpa
 from meshflow.pickling import buffers
 from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.protocol.limits import limit_of
-from meshflow.protocol.resources import period_of
 from meshflow.tasks.options import TaskOptions
 
 DAG_NAME = "calls"
@@ -75,7 +74,7 @@ class CallsTask(BaseTask):
         **kwargs: object,
     ) -> Action:
         """Perform the calls. The result is in the format of `calls.unpack_flat`."""
-        period_s = period_of(job_needs.granted) if self.job_needs else 0.0
+        period_s = job_needs.granted.period_s if self.job_needs else 0.0
         if period_s and len(calls_of(self.name)) > 1:
             raise UsageError("map_durable needs a limit with a rate, which counts tasks; leave out calls_per_task")
         delay_s = max(self.retry_delay, limit_of(self._job_limit).period_s, period_s)

@@ -20,8 +20,9 @@ from meshflow.models.signal import TaskSignal
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import MultiTaskData, TaskData
 from meshflow.passwords import HIDDEN, is_secret_name
+from meshflow.protocol.job_adapter import read_needs
 from meshflow.protocol.outcomes import Note, Topic
-from meshflow.protocol.resources import CPUS, MEMORY, amounts_of
+from meshflow.protocol.resources import CPUS, MEMORY
 from meshflow.system.bash_syntax import bash_syntax
 from meshflow.system.output_stream import MAX_RECORDED_BYTES, RecordedOutput
 from meshflow.system.process_group import Sink, StopSignal
@@ -292,10 +293,10 @@ class CommandStep(Step, ABC):
     @property
     def _amounts(self) -> dict[str, int]:
         """The values of `$cpus` and `$memory`, unless others have these names. A task without `cpus` has one slot."""
-        declared = amounts_of(self.job_needs)
-        if MEMORY not in declared and MEMORY not in self.job_need_functions:
+        declared = read_needs(self.job_needs)
+        if not declared.memory_bytes and MEMORY not in self.job_need_functions:
             return {CPUS: 1}
-        memory_bytes = amounts_of(job_needs.granted).get(MEMORY) or declared.get(MEMORY, 0)
+        memory_bytes = job_needs.granted.memory_bytes or declared.memory_bytes
         return {CPUS: 1, MEMORY: max(1, memory_bytes >> 20)}
 
     def _values(self, command: _Template, variables: Variables) -> dict[str, Any]:

@@ -24,8 +24,9 @@ from meshflow.models.task import BaseTask
 from meshflow.models.task_data import RETURNED, MultiTaskData
 from meshflow.models.wiring import Cell, ValueOf, Wiring, current_wiring
 from meshflow.moved import former_names
+from meshflow.protocol.job_adapter import read_needs
 from meshflow.protocol.limits import limit_of
-from meshflow.protocol.resources import CPUS, amounts_of, cpus_of
+from meshflow.protocol.resources import CPUS
 from meshflow.tasks.executor import StepExecutor
 from meshflow.tasks.file_names import FileName, anchored, parse_name, parse_names
 from meshflow.tasks.options import ChangedOptions, TaskOptions, task_options, with_defaults
@@ -617,8 +618,8 @@ class Step(StagedStep):
     @property
     def _vars(self) -> dict[str, object]:
         """Values that no variable of a run replaces. They may be `Spelled`."""
-        is_wide = (self.job_needs and CPUS in amounts_of(self.job_needs)) or CPUS in self.job_need_functions
-        own = {CPUS: cpus_of(job_needs.granted)} if is_wide else {}
+        is_wide = read_needs(self.job_needs).cpus > 0 or CPUS in self.job_need_functions
+        own = {CPUS: job_needs.granted.slots} if is_wide else {}
         return {**own, **self.spellings, **({} if self._executor is None else self._executor.vars)}
 
     def _validate_executor(self, executor: StepExecutor) -> StepExecutor:

@@ -7,10 +7,11 @@ from collections.abc import Iterable, Sequence
 
 from meshflow.core.reasons import node_command
 from meshflow.protocol.client_messages import NodeStatus
+from meshflow.protocol.job_adapter import read_needs
 from meshflow.protocol.member import Member, Status, upgrade_steps, with_fallback_queues
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.replicas import ReplicaState
-from meshflow.protocol.resources import CPUS, DURATION, amounts_of, cpus_of, size_text, total_of
+from meshflow.protocol.resources import CPUS, DURATION, amounts_of, size_text, total_of
 from meshflow.protocol.structs import Struct, replace
 from meshflow.views.replicas import Replication, replication_of
 
@@ -39,13 +40,13 @@ class NodeReport(Struct):
         """The number of slots that its tasks take; 0 if it did not answer."""
         if self.status is None:
             return 0
-        further = sum(-1 if lends else cpus_of(needs) - 1 for _, needs, lends in self.status.booked)
+        further = sum(-1 if lends else read_needs(needs).slots - 1 for _, needs, lends in self.status.booked)
         return max(0, len(self.status.running) + further)
 
     @property
     def resources(self) -> dict[str, tuple[int, int]]:
         """What it has besides slots and time: by name, the amount that its tasks have, and all of it."""
-        booked = [amounts_of(needs) for _, needs, _ in self.status.booked] if self.status else []
+        booked = [read_needs(needs).amounts for _, needs, _ in self.status.booked] if self.status else []
         total = {
             name: count for name, count in amounts_of(self.member.resources).items() if name not in (CPUS, DURATION)
         }

@@ -37,9 +37,9 @@ from meshflow.core.run.task_table import sanitize
 from meshflow.errors import StoreUnavailable, UsageError
 from meshflow.ids import dag_run_name, is_calls, matches_user, workflow_of
 from meshflow.passwords import hide_passwords
+from meshflow.protocol.job_adapter import read_needs
 from meshflow.protocol.outcome_adapter import read_outcome
 from meshflow.protocol.records import RunRecord, State
-from meshflow.protocol.resources import MEMORY, amounts_of, cpus_of
 from meshflow.session.runs.explanation import (
     TaskFinder,
     explain_run,
@@ -434,7 +434,7 @@ def _use(
         groups[name_of(task)].append(task)
     found = []
     for name, own in took_s.items():
-        needs = {task.needs for task in groups[name]}
+        needs = {read_needs(task.needs) for task in groups[name]}
         measured = [(task.usage, elapsed(task)) for task in groups[name] if task.usage]
         use = document(
             "use",
@@ -445,8 +445,8 @@ def _use(
             cpu_s=round(sum(usage.cpu_s for usage, _ in measured), 3) if measured else None,
             peak_bytes=max((usage.peak_bytes for usage, _ in measured), default=None),
             used_cpus=max((round(usage.cpu_s / seconds, 2) for usage, seconds in measured if seconds), default=None),
-            asked_cpus=max(map(cpus_of, needs), default=1),
-            asked_bytes=max((amounts_of(each).get(MEMORY, 0) for each in needs), default=0) or None,
+            asked_cpus=max((each.slots for each in needs), default=1),
+            asked_bytes=max((each.memory_bytes for each in needs), default=0) or None,
         )
         found.append(use)
     return sorted(found, key=lambda each: -each["busy_s"])[:_MAX_EXPLAINED]

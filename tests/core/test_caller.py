@@ -14,6 +14,7 @@ from meshflow.protocol.client_messages import AskStatus, OpenCalls
 from meshflow.protocol.jobs import BatchJob
 from meshflow.protocol.member import PoolOffer
 from meshflow.protocol.messages import Offer, Output, Reports, ReportsAck, Returned, Work
+from meshflow.protocol.needs import Needs
 from meshflow.protocol.outcomes import Cause, ErrorInfo, ErrorKind, Outcome
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import WriteOutput
@@ -264,7 +265,7 @@ def test_open_calls_are_reported_to_one_node_until_they_end() -> None:
 def test_open_calls_are_reported_with_their_needs_to_a_node_with_pools() -> None:
     calling = Calling(report_s=1.0)
     calling.caller.set_members([member(ANN), member(BOB, pools=(PoolOffer("p", ("task",), "cpus=1", ""),))])
-    calling.add(b"1", b"2", function=replace(GPU, needs="gpus=4"))
+    calling.add(b"1", b"2", function=replace(GPU, needs=Needs(gpus=4)))
     calling.flush(0.5)
     assert [ack.calls for ack in calling.pop(BOB)] == [(OpenCalls(CALLS, GPU.name, GPU.queue, 0, 2, "gpus=4"),)]
 

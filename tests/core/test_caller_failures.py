@@ -9,6 +9,7 @@ from meshflow.ids import NodeId
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.blob_messages import BlobsDone
 from meshflow.protocol.effects import Send
+from meshflow.protocol.job_adapter import read_needs, write_needs
 from meshflow.protocol.member import NO_DISK, PoolOffer
 from meshflow.protocol.messages import Cancel, Holding, Offer, Owned, ReportsAck, Returned, Wanted, Work
 from meshflow.protocol.outcome_adapter import with_outcome
@@ -64,7 +65,7 @@ def test_at_most_once_call_waits_for_a_permanent_node(is_guest_first: bool) -> N
 def test_guest_hears_of_at_most_once_call_only_with_a_duration(needs: str, is_told: bool) -> None:
     calling = Calling()
     calling.caller.set_members([GUEST])
-    calling.add(b"7", function=replace(ONCE, needs=needs), now=1.0)
+    calling.add(b"7", function=replace(ONCE, needs=read_needs(needs)), now=1.0)
     assert any(each.wants for each in calling.pop(BOB, Wanted)) == is_told
 
 
@@ -89,7 +90,7 @@ def test_call_out_of_memory_waits_for_a_job_of_a_larger_pool(pool: PoolOffer, wa
     calling.caller.set_members([member(ANN, resources=f"cpus=2 memory={1 << 30}", pools=(pool,))])
     out_of_memory = with_outcome(failed(attempt), Outcome(Cause.OUT_OF_MEMORY))
     calling.report(ANN, replace(out_of_memory, usage=Usage(cpu_s=0.1, peak_bytes=1 << 30)))
-    assert ([(each.queue, each.needs) for each in calling.caller.wanted], len(calling.pop_ended())) == (
+    assert ([(each.queue, write_needs(each.needs)) for each in calling.caller.wanted], len(calling.pop_ended())) == (
         wanted,
         not wanted,
     )

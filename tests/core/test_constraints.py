@@ -3,6 +3,7 @@
 import pytest
 
 from meshflow.core.dispatch.constraints import Constraints, PackageGrades, match, requirements
+from meshflow.protocol.job_adapter import read_needs
 from meshflow.protocol.member import NO_DISK, HostPath, Member
 from meshflow.protocol.software import Grade
 from meshflow.protocol.waits import Mismatch
@@ -27,7 +28,7 @@ def graded(used=(), **grades):
         (requirements("task@tomo"), {"queues": ("task", "task@other")}, Mismatch.QUEUE),
         (requirements("task"), {"is_draining": True}, Mismatch.DRAINING),
         (requirements("task", at_most_once=True), {"lifetime_s": 60}, Mismatch.LIFETIME),
-        (requirements("task", "gpus=1"), {"resources": "cpus=4"}, Mismatch.RESOURCES),
+        (requirements("task", read_needs("gpus=1")), {"resources": "cpus=4"}, Mismatch.RESOURCES),
         (Constraints("task", folders=(HostPath("down", "/lab"),), without_folders=("odd",)), {}, Mismatch.FOLDER),
         (requirements("task"), {"ailment": NO_DISK}, Mismatch.UNHEALTHY),
         (Constraints("task", packages=graded(odd=Grade.OTHER)), {}, Mismatch.PACKAGES),
@@ -54,5 +55,5 @@ def test_any_text_is_a_queue_of_its_own(queue):
 
 def test_a_limit_lets_every_node_run_a_job_unless_a_node_offers_its_name():
     plain, offering = node("plain", limits=("2 0 0 laser",)), node("own", limits=("2 0 0 laser",), resources="laser=1")
-    assert [*match(requirements("task", "laser=1"), [plain]).nodes] == ["plain"]
-    assert [*match(requirements("task", "laser=1"), [plain, offering]).nodes] == ["own"]
+    assert [*match(requirements("task", read_needs("laser=1")), [plain]).nodes] == ["plain"]
+    assert [*match(requirements("task", read_needs("laser=1")), [plain, offering]).nodes] == ["own"]

@@ -8,6 +8,7 @@ from meshflow.core.findings import Route, Site, Use, is_expected, judge, listed,
 from meshflow.ids import NodeId
 from meshflow.protocol.inspection import Cause, Contacts, Disk, Facts, Failure, Folder, Gpus, Port, Software
 from meshflow.protocol.member import Member, PoolOffer, Status
+from meshflow.protocol.needs import Needs
 from meshflow.protocol.replicas import ReplicaOffer
 from meshflow.protocol.structs import replace
 
@@ -166,7 +167,9 @@ def test_remedy_for_packages_is_a_command() -> None:
 
 def test_module_must_be_only_where_its_tasks_can_run() -> None:
     sites = [node("a", software=replace(SOFTWARE, missing=("torch",)))]
-    assert codes(*sites, uses=[Use("fit", "gpu", module="torch"), Use("fit", "task", "gpus=1", module="torch")]) == []
+    assert (
+        codes(*sites, uses=[Use("fit", "gpu", module="torch"), Use("fit", "task", Needs(gpus=1), module="torch")]) == []
+    )
     assert codes(*sites, uses=[Use("fit", "task", module="torch")]) == ["package_missing"]
 
 

@@ -5,6 +5,7 @@ import pytest
 from meshflow.core.dispatch.constraints import Constraints
 from meshflow.core.dispatch.dispatch import Dispatcher, DispatchSettings
 from meshflow.core.dispatch.fits import Fits
+from meshflow.protocol.needs import Needs
 from meshflow.protocol.profile import profile_key
 from meshflow.protocol.software import AskFit, Fit, FitAnswer, Grade, Package, Role, Software, compare
 from meshflow.protocol.structs import replace
@@ -149,6 +150,6 @@ def test_people_and_pools_see_the_plain_queue() -> None:
     owner.hears(ANN, OTHER)
     constraints = TASK._replace(packages=owner.fits.packages(PROFILE, "code"))
     owner.dispatcher.push_tasks(RUN, [1], constraints, 0)
-    owner.dispatcher.push_tasks(RUN, [2], constraints._replace(needs="cpus=2"), 0)
+    owner.dispatcher.push_tasks(RUN, [2], constraints._replace(needs=Needs(cpus=2)), 0)
     assert owner.dispatcher.waiting == {"task": 2}
     assert {line[0] for line in owner.dispatcher.demand_lines} == {"task"}

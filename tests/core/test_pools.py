@@ -25,7 +25,9 @@ from meshflow.core.reasons import Node, of_task, of_tasks
 from meshflow.core.shortfall import shortfall_among
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.client_messages import NodeStatus, OpenCalls
+from meshflow.protocol.job_adapter import read_needs
 from meshflow.protocol.member import Member
+from meshflow.protocol.needs import NO_NEEDS, Needs
 from meshflow.protocol.pools import JobTemplate, Pace, Phase, Pool, PoolJob
 from meshflow.protocol.records import State
 from meshflow.version import BUILD
@@ -35,7 +37,7 @@ from meshflow.views.run import TaskView
 
 HOUR_S, TURN_S, GB = 3600, 5, 1 << 30
 LOGIN = Member(NodeId("a"), "tcp://192.0.2.1:1", name="login", host="login", mesh="m", build=BUILD, queues=("dag",))
-PLAIN = "task", ""
+PLAIN = "task", NO_NEEDS
 
 
 def pool(name: str = "p", max_jobs: int = 20, resources: str = "cpus=4", **template: Any) -> Pool:
@@ -135,14 +137,21 @@ def problems(cluster: Cluster) -> list[Any]:
     [
         ({PLAIN: 9}, 3),
         ({PLAIN: 100_000}, 25_000),
-        ({("task", "cpus=3"): 5}, 5),
-        ({("task", f"memory={4 * GB}"): 4, PLAIN: 4}, 3),
-        ({("task", f"memory={3 * GB}"): 1, ("task", f"memory={3 * GB + 1}"): 1}, 1),
-        ({("task", "gpus=1"): 3}, 2),
-        ({("task", f"duration={longest_task_s(8 * HOUR_S)}"): 1}, 1),
-        ({("task", f"duration={8 * HOUR_S}"): 1}, 0),
-        ({("task", "cpus=5"): 1, ("task", "gpus=4"): 1, ("task", "detector=1"): 1}, 0),
-        ({("other", ""): 1}, 0),
+        ({("task", read_needs("cpus=3")): 5}, 5),
+        ({("task", read_needs(f"memory={4 * GB}")): 4, PLAIN: 4}, 3),
+        ({("task", read_needs(f"memory={3 * GB}")): 1, ("task", read_needs(f"memory={3 * GB + 1}")): 1}, 1),
+        ({("task", read_needs("gpus=1")): 3}, 2),
+        ({("task", read_needs(f"duration={longest_task_s(8 * HOUR_S)}")): 1}, 1),
+        ({("task", read_needs(f"duration={8 * HOUR_S}")): 1}, 0),
+        (
+            {
+                ("task", read_needs("cpus=5")): 1,
+                ("task", read_needs("gpus=4")): 1,
+                ("task", read_needs("detector=1")): 1,
+            },
+            0,
+        ),
+        ({("other", NO_NEEDS): 1}, 0),
     ],
 )
 def test_jobs_are_wanted_only_for_tasks_that_fit(demand: Demand, count: int) -> None:
@@ -151,7 +160,7 @@ def test_jobs_are_wanted_only_for_tasks_that_fit(demand: Demand, count: int) -> 
 
 def test_a_task_counts_for_the_oldest_pool_with_room() -> None:
     first, second = pool("first", 3), pool("second", resources="cpus=4 gpus=1")
-    assert jobs_wanted([first, second], {PLAIN: 8, ("task", "gpus=1"): 1}) == {"first": 2, "second": 1}
+    assert jobs_wanted([first, second], {PLAIN: 8, ("task", read_needs("gpus=1")): 1}) == {"first": 2, "second": 1}
     busy = replace(first, jobs=(PoolJob(1, Phase.WORKING), PoolJob(2, Phase.PENDING)))
     assert jobs_wanted([busy, second], {PLAIN: 20}) == {"first": 5, "second": 3}
     assert jobs_wanted([replace(first, is_closed=True), second], {PLAIN: 8}) == {"first": 0, "second": 2}
@@ -190,7 +199,7 @@ def test_demand_includes_calls_that_can_leave_their_host() -> None:
         status(waiting={"task": 7}, demand=(("task", "", 1), ("task", "gpus=1", 6))),
         status(demand=(("task", "", 100),), is_behind=True),
     ]
-    assert demand_of(statuses) == {PLAIN: 10, ("task", "gpus=1"): 9}
+    assert demand_of(statuses) == {PLAIN: 10, ("task", read_needs("gpus=1")): 9}
     assert [(each.function, each.waiting) for each in call_counts([NodeReport(LOGIN, statuses[0])])] == [("f", 17)]
 
 
@@ -198,10 +207,10 @@ def test_an_owner_reports_any_number_of_needs_in_few_lines() -> None:
     dispatcher, run = Dispatcher(DispatchSettings(), LOGIN.id), RunId("r/d")
     dispatcher.push_tasks(run, range(3), Constraints("task"), 0)
     for task in range(3, 1003):
-        dispatcher.push_tasks(run, [task], Constraints("task", needs=f"memory={GB + task}"), 0)
-    dispatcher.push_tasks(run, [1003], Constraints("task", needs="gpus=1"), 0)
+        dispatcher.push_tasks(run, [task], Constraints("task", needs=Needs(memory_bytes=GB + task)), 0)
+    dispatcher.push_tasks(run, [1003], Constraints("task", needs=Needs(gpus=1)), 0)
     lines = dispatcher.demand_lines
-    assert (lines[0], lines[-1], sum(count for *_, count in lines)) == ((*PLAIN, 3), ("task", "gpus=1", 1), 1004)
+    assert (lines[0], lines[-1], sum(count for *_, count in lines)) == (("task", "", 3), ("task", "gpus=1", 1), 1004)
     assert len(lines) < 20
 
 
@@ -427,11 +436,11 @@ def test_reasons_know_of_pools(fields: dict[str, Any], nodes: list[Node], code: 
 
 def test_a_duration_beyond_a_job_is_told_with_both_times() -> None:
     login = replace(LOGIN, pools=(offer_of(pool()),))
-    lack = shortfall_among(f"duration={8 * HOUR_S}", "task", [login])
+    lack = shortfall_among(read_needs(f"duration={8 * HOUR_S}"), "task", [login])
     assert lack is not None
     assert lack.text == "needs 8 h of time, but the nearest node, in a job of pool 'p', has 7.9 h of time"
     assert lack.fix == "repeat the meshflow up of pool 'p' with --time 11h"
-    assert shortfall_among(f"memory={100 * GB}", "task", [login]) is None, "only the trial shows the memory"
+    assert shortfall_among(read_needs(f"memory={100 * GB}"), "task", [login]) is None, "only the trial shows the memory"
 
 
 def test_a_suspended_job_is_shown_as_such() -> None:

@@ -9,6 +9,7 @@ from meshflow.core.run.task_table import TaskTable
 from meshflow.protocol import wire
 from meshflow.protocol.effects import Send
 from meshflow.protocol.graph import DagSpec, Edge, TaskSpec
+from meshflow.protocol.job_adapter import read_needs
 from meshflow.protocol.limits import Limit
 from meshflow.protocol.messages import Finished, Signal, SignalAnswer
 from meshflow.protocol.outcomes import Cause, Outcome
@@ -59,7 +60,9 @@ class Calling:
         return [each for each in answers if isinstance(each, SignalAnswer)]
 
     def start_all(self, needs=""):
-        for job in self.owner.make_jobs(self.owner.sendable(self.driven.dispatcher.remove_run(RUN), needs), ANN, 0.0):
+        for job in self.owner.make_jobs(
+            self.owner.sendable(self.driven.dispatcher.remove_run(RUN), read_needs(needs)), ANN, 0.0
+        ):
             assert job.payload in self.owner.codes_of(job)
         self.settle()
 

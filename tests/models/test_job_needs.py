@@ -11,7 +11,7 @@ from meshflow.fingerprints.fingerprint import Fingerprints
 from meshflow.models import Dag
 from meshflow.models.job_needs import RowNeeds
 from meshflow.models.task import BaseTask
-from meshflow.protocol.resources import amounts_of
+from meshflow.protocol.needs import Needs
 from meshflow.session.calls.calls import CallOptions
 from meshflow.tasks import BashTask, PythonTask, ShellTask
 
@@ -65,7 +65,7 @@ def test_a_duration_above_the_timeout_is_refused() -> None:
 
 def test_options_of_calls_add_up_and_can_be_taken_back() -> None:
     options = CallOptions().changed({"gpus": 1, "needs": {"a": 1}}).changed({"cpus": 2}).changed({"gpus": None})
-    assert options.needs("f") == ("cpus=2 a=1", None)
+    assert options.needs("f") == (Needs(cpus=2, named=(("a", 1),)), None)
 
 
 def test_a_function_is_refused_for_a_task_that_is_not_mapped() -> None:
@@ -77,7 +77,7 @@ def test_a_function_is_refused_for_a_task_that_is_not_mapped() -> None:
 
 def test_many_different_sizes_of_rows_are_rounded_up_a_little() -> None:
     rows, sizes = RowNeeds("t", None, {"memory": int}), range(1 << 30, 2 << 30, 200_003)
-    given = [amounts_of(rows.of(size))["memory"] for size in sizes]
+    given = [rows.of(size).memory_bytes for size in sizes]
     assert all(size <= each < 1.01 * size for size, each in zip(sizes, given, strict=True))
     assert len(set(given)) < 400
 

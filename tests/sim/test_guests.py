@@ -9,6 +9,8 @@ from meshflow.core.lifetime import longest_task_s, needs_after_cut
 from meshflow.core.pools import demand_of
 from meshflow.ids import NodeId
 from meshflow.protocol.client_messages import AskStatus
+from meshflow.protocol.job_adapter import read_needs
+from meshflow.protocol.needs import NO_NEEDS
 from meshflow.protocol.records import Claimed, State, TaskEnded
 from meshflow.testing.sim.checks import check_all, log_of
 from meshflow.testing.sim.cluster import Cluster
@@ -89,9 +91,9 @@ def waiting(cluster):
 @pytest.mark.parametrize(
     ("options", "expected"),
     [
-        ({}, {("task", ""): 12}),
-        ({"needs": "gpus=1"}, {("task", "cpus=1"): 1, ("task", "gpus=1"): 11}),
-        ({"at_most_once": True}, {("task", ""): 1}),
+        ({}, {("task", NO_NEEDS): 12}),
+        ({"needs": "gpus=1"}, {("task", read_needs("cpus=1")): 1, ("task", read_needs("gpus=1")): 11}),
+        ({"at_most_once": True}, {("task", NO_NEEDS): 1}),
     ],
 )
 def test_a_map_of_known_size_counts_with_all_its_rows(options, expected):
@@ -109,7 +111,7 @@ def test_a_map_of_a_map_counts_with_the_rows_that_have_ended():
     dag = define("main", dict.fromkeys(options, Program(rows=7)), [("first", "next")], options)
     cluster.submit(workflow("w", [dag]), [dag])
     cluster.run(3.0)
-    assert waiting(cluster) == {("gpu", ""): 7}
+    assert waiting(cluster) == {("gpu", NO_NEEDS): 7}
 
 
 @pytest.mark.parametrize(
@@ -123,7 +125,7 @@ def test_a_map_of_a_map_counts_with_the_rows_that_have_ended():
     ],
 )
 def test_the_time_after_a_cut_fits_a_new_guest_unless_that_was_too_short(needs, ran_s, expected):
-    assert needs_after_cut(needs, ran_s, 8 * 3600) == expected
+    assert needs_after_cut(read_needs(needs), ran_s, 8 * 3600) == (read_needs(expected) or None)
 
 
 def test_a_guest_owns_no_run_even_on_its_own_queue():

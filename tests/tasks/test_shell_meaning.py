@@ -9,6 +9,7 @@ import pytest
 from meshflow.core.run import notes
 from meshflow.models import Dag, job_needs, task_notes
 from meshflow.models.task_data import MultiTaskData
+from meshflow.protocol.needs import Needs
 from meshflow.system.bash_syntax import bash_syntax, shell_for
 from meshflow.tasks import ShellTask, command_step
 from meshflow.tasks.step_result import StepFailed
@@ -165,7 +166,7 @@ def test_memory_is_what_was_granted_unless_a_value_has_the_name(
 ) -> None:
     with pytest.raises(UnresolvedName, match="give the task memory="):
         said(run, "echo $memory")
-    monkeypatch.setattr(job_needs, "granted", f"memory={2**31}")
+    monkeypatch.setattr(job_needs, "granted", Needs(memory_bytes=2**31))
     assert said(run, "echo -Xmx${memory}m", memory="1 GB") == "-Xmx2048m"
     data["memory"] = "own"
     assert said(run, "echo $memory", memory="1 GB") == "own"

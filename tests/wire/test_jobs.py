@@ -11,8 +11,10 @@ from meshflow.processes.ipc.frames import RunTask, pack, unpack_job
 from meshflow.protocol import wire
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.directives import NO_DIRECTIVES, Directives
+from meshflow.protocol.job_encoding import FlatJob, job_row
 from meshflow.protocol.jobs import BatchJob, ChainJob, Input, InstanceJob, Job, LeaseJob, PackJob, TaskJob
 from meshflow.protocol.messages import Work
+from meshflow.protocol.needs import Loan, Needs, Unit
 from meshflow.protocol.records import Value
 from meshflow.protocol.structs import replace
 
@@ -62,8 +64,31 @@ def test_every_kind_has_fixed_bytes() -> None:
 @each_kind
 def test_a_job_is_sent_and_read_as_its_fixed_bytes(job: Job) -> None:
     work = Work((job,), {}, 0)
-    assert wire.encode_message(work).hex() == f"01920995{SENT[job][8:]}0080"  # `Work` has two more fields now.
+    tag, ((row,), *rest) = msgpack.unpackb(bytes.fromhex(SENT[job])[1:])
+    while not row[-1]:
+        del row[-1]
+    assert wire.encode(work) == msgpack.packb([tag, [[row], *rest, 0, {}]])  # `Work` has two more fields now.
     assert wire.decode_message(bytes.fromhex(SENT[job]), 1000) == work
+
+
+@pytest.mark.parametrize(
+    ("fields", "last"),
+    [
+        ({}, "initial"),
+        ({"timeout_s": 0.0}, "timeout_s"),
+        ({"needs": Needs(gpus=1)}, "needs"),
+        ({"is_resumable": True}, "is_resumable"),
+    ],
+)
+def test_only_the_defaults_at_the_end_are_left_out(fields: dict[str, Any], last: str) -> None:
+    job = TaskJob(attempt=OF_ALL["attempt"], name="fit", queue="q", workflow="w", payload="d1", **fields)
+    assert FlatJob.__struct_fields__[len(job_row(job)) - 1] == last
+    assert wire.decode(Work, wire.encode(Work((job,), {}, 0))).jobs == (job,)
+
+
+def test_a_task_process_learns_what_its_node_has_granted() -> None:
+    needs = Needs(gpus=1, borrowed=(Loan("a", 1, "f00"),), devices=("0",), units=(Unit("a", 1),), period_s=60.0)
+    assert unpack_job(pack(RunTask(1, TaskJob(**OF_DAG, name="fit", needs=needs), {}, False))).job.needs == needs
 
 
 @each_kind

@@ -17,6 +17,8 @@ from meshflow.protocol import fields, requests, wire
 from meshflow.protocol.client_messages import StoreAnswers
 from meshflow.protocol.jobs import BatchJob, ChainJob, InstanceJob, LeaseJob, PackJob
 from meshflow.protocol.messages import Message
+from meshflow.protocol.needs import Loan, Needs
+from meshflow.protocol.resources import BUILT_IN
 from meshflow.protocol.structs import TAG_OF, TAGS
 
 pytestmark = pytest.mark.slow
@@ -41,6 +43,12 @@ native = st.recursive(
     leaves,
     lambda inner: st.lists(inner, max_size=3) | st.dictionaries(st.text(max_size=3), inner, max_size=3),
     max_leaves=6,
+)
+counts = st.integers(1, 2**63 - 1)
+sent_needs = st.builds(
+    Needs.borrowing,
+    st.dictionaries(st.sampled_from([*BUILT_IN, "lamp", "stage"]), counts).map(Needs.of),
+    st.lists(st.builds(Loan, st.just("stage"), counts, st.just("f00")), max_size=1),
 )
 
 
@@ -73,6 +81,7 @@ PLAIN: dict[object, st.SearchStrategy[object]] = {
     str: st.text(max_size=5),
     bytes: st.binary(max_size=5),
     object: native,
+    Needs: sent_needs,
 }
 
 

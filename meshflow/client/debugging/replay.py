@@ -44,7 +44,7 @@ from meshflow.packing.bundles import Bundle
 from meshflow.pickling import class_states, random_streams, run_data
 from meshflow.pickling.pickler import functions_by_value, unpickling_with
 from meshflow.protocol.dependencies import ABSENT, Dependency, Kind, changed_entries, reason_of
-from meshflow.protocol.resources import CPUS, amounts_of
+from meshflow.protocol.needs import NO_NEEDS
 from meshflow.session.runs.results import unreadable
 from meshflow.sources import importer, module_state
 from meshflow.sources.script import current_folder
@@ -221,7 +221,7 @@ def replaying(recorded: RecordedTask, caller: Caller, *, keeps_sources: bool = F
         job_needs.granted = recorded.job.needs
         variables, library_settings = bundle.environment_and_settings()
         process_environment.set_variables(variables)
-        if cpus := amounts_of(recorded.job.needs).get(CPUS):
+        if cpus := recorded.job.needs.cpus:
             os.environ.update(dict.fromkeys(THREAD_VARIABLES, str(cpus)))
         _import_libraries(library_settings)
         try:
@@ -286,7 +286,7 @@ def _restored_process(*, keeps_sources: bool) -> Iterator[None]:
         yield
     finally:
         importer.provider = diversion.volume = module_state.current = None
-        job_needs.granted, misfit.submitted, sys.path[:] = "", submitted, path
+        job_needs.granted, misfit.submitted, sys.path[:] = NO_NEEDS, submitted, path
         task_notes.pending.clear()
         class_states.task_classes.clear()
         settings.apply({})

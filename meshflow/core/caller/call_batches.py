@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from meshflow.core.dispatch.constraints import Avoided, Constraints, requirements
 from meshflow.ids import NO_NODE, NodeId
+from meshflow.protocol.needs import NO_NEEDS, Needs
 from meshflow.protocol.profile import profile_key
 from meshflow.protocol.records import Value
 from meshflow.protocol.structs import Struct, field
@@ -80,8 +81,8 @@ class Function(Struct):
     """See `protocol/profile.py`."""
     depth: int = 0
     """The number of calls in a row that have made its large arguments, up to `MAX_DEPTH`."""
-    needs: str = ""
-    """What each call needs (`protocol/resources.py`); empty: one slot."""
+    needs: Needs = NO_NEEDS
+    """What each call needs."""
     inputs: str = ""
     """A digest of the results on nodes that it takes. So each place in the line stands for known inputs."""
     is_remake: bool = False
@@ -115,7 +116,11 @@ class Function(Struct):
     def is_alone(self) -> bool:
         """Whether each call is sent separately."""
         return (
-            self.timeout_s is not None or self.at_most_once or bool(self.needs or self.avoided) or self.has_references
+            self.timeout_s is not None
+            or self.at_most_once
+            or self.needs != NO_NEEDS
+            or bool(self.avoided)
+            or self.has_references
         )
 
     @property

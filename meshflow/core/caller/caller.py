@@ -34,6 +34,7 @@ from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.blob_messages import BlobsDone, BlobsNeeded
 from meshflow.protocol.client_messages import OpenCalls
 from meshflow.protocol.effects import Effect, Send
+from meshflow.protocol.job_adapter import write_needs
 from meshflow.protocol.jobs import BatchJob, Input, Job, LeaseJob
 from meshflow.protocol.member import NO_DISK, Member
 from meshflow.protocol.messages import (
@@ -52,6 +53,7 @@ from meshflow.protocol.messages import (
     Wanted,
     Work,
 )
+from meshflow.protocol.needs import NO_NEEDS
 from meshflow.protocol.outcome_adapter import read_outcome
 from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State
@@ -484,7 +486,9 @@ class Caller:
         for key, _ in (sent + waiting).most_common(_MOST_REPORTED):
             (name, where), counts = key, (sent[key], waiting[key])
             found.append(
-                OpenCalls(self._run, name, where.queue_option, *counts, where.needs, where.needs_permanent_node)
+                OpenCalls(
+                    self._run, name, where.queue_option, *counts, write_needs(where.needs), where.needs_permanent_node
+                )
             )
         return tuple(found)
 
@@ -546,7 +550,7 @@ class Caller:
             calls = tuple(calls_queue.take(self._waiting.slots.get(queue, 0)))
             packed = self._pack(calls, calls_queue.code, to) if calls else None
             if packed is None:
-                if not function.needs:
+                if function.needs == NO_NEEDS:
                     self._dispatcher.refund(to)
                 continue
             for call in calls:

@@ -23,6 +23,7 @@ from meshflow.core.dispatch.queue import Waiting
 from meshflow.core.dispatch.run_queue import PLANNED
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.member import Member
+from meshflow.protocol.needs import NO_NEEDS
 from meshflow.protocol.structs import replace
 
 _MAX_IDLE_LINES = 1024
@@ -86,7 +87,7 @@ class WaitingCalls:
         """The number of calls for whose queue there is no node, by their constraints without needs."""
         counts: dict[Constraints, int] = {}
         for function in dict.fromkeys(line.function for line in self._places.values()):
-            constraints = function.requirements._replace(needs="")
+            constraints = function.requirements._replace(needs=NO_NEEDS)
             if not self._dispatcher.match(constraints).nodes:
                 counts[constraints] = counts.get(constraints, 0) + len(self._lines[function].waiting)
         return counts
@@ -303,7 +304,11 @@ class WaitingCalls:
             self._last_number += 1
             line.places.append(self._last_number)
             self._places[self._last_number] = line
-            place = self.constraints(function), function.priority if function.needs else function.rank, function.home
+            place = (
+                self.constraints(function),
+                function.priority if function.needs != NO_NEEDS else function.rank,
+                function.home,
+            )
             home_bytes = function.home_bytes or (PLANNED if function.home else 0)
             self._dispatcher.push_tasks(
                 self._run, (self._last_number,), *place, home_bytes=home_bytes, is_first=function.has_references

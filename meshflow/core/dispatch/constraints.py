@@ -13,7 +13,8 @@ from typing import NamedTuple
 from meshflow.ids import NodeId
 from meshflow.protocol.folders import serving_nodes
 from meshflow.protocol.member import HostPath, Member, common_ailment
-from meshflow.protocol.resources import BUILT_IN, DURATION, amounts_of, borrows, declared, lacking, total_of
+from meshflow.protocol.needs import NO_NEEDS, Needs
+from meshflow.protocol.resources import amounts_of, lacking, total_of
 from meshflow.protocol.software import Grade
 from meshflow.protocol.waits import Mismatch
 
@@ -55,8 +56,7 @@ class Constraints(NamedTuple):
     queue: str
     pool: str = ""
     """The pool whose nodes alone may run the job; empty: any node."""
-    needs: str = ""
-    """The resources of the job (`protocol/resources.py`); empty: one slot."""
+    needs: Needs = NO_NEEDS
     needs_permanent_node: bool = False
     """Whether the job must not be preempted, which a node with a lifetime might do."""
     packages: PackageGrades | None = None
@@ -91,10 +91,10 @@ def parse_queue_option(text: str) -> tuple[str, str]:
 
 
 @lru_cache(maxsize=1024)
-def requirements(queue_option: str, needs: str = "", at_most_once: bool = False) -> Constraints:
+def requirements(queue_option: str, needs: Needs = NO_NEEDS, at_most_once: bool = False) -> Constraints:
     """The constraints that follow from the options of a task or call. A job with a duration is never preempted,
     because a node takes the job only if it has that much time left."""
-    return Constraints(*parse_queue_option(queue_option), needs, at_most_once and DURATION not in amounts_of(needs))
+    return Constraints(*parse_queue_option(queue_option), needs, at_most_once and not needs.duration_s)
 
 
 class Match(NamedTuple):
@@ -111,13 +111,13 @@ def match(constraints: Constraints, members: Sequence[Member]) -> Match:
     mismatches = {each.id: found for each in members if (found := _unmet_requirement(constraints, each))}
     if constraints.without_folders and constraints.unserved_folder(members):
         mismatches |= {each.id: Mismatch.FOLDER for each in members if each.id in constraints.without_folders}
-    for name in amounts_of(constraints.needs) if constraints.needs and any(each.limits for each in members) else ():
+    for name, _ in constraints.needs.named if constraints.needs.named and any(each.limits for each in members) else ():
         without = [each.id for each in members if name not in amounts_of(each.resources)]
-        if name not in BUILT_IN and len(without) < len(members):  # A limit with the same name is no instrument.
+        if len(without) < len(members):  # A limit with the same name is no instrument.
             mismatches = dict.fromkeys(without, Mismatch.RESOURCES) | mismatches
     able = [each for each in members if each.id not in mismatches]
 
-    if constraints.needs and borrows(constraints.needs):  # Only the node of the lender will take the job.
+    if constraints.needs.borrowed:  # Only the node of the lender will take the job.
         return Match({each.id: None for each in able}, mismatches)
 
     def prefer(cost: Callable[[Member], float], mismatch: Mismatch, limit: float = math.inf) -> list[Member]:
@@ -139,11 +139,11 @@ def match(constraints: Constraints, members: Sequence[Member]) -> Match:
 def _unmet_requirement(constraints: Constraints, member: Member) -> Mismatch | None:
     if (constraints.queue, constraints.pool) not in map(parse_queue_option, member.queues):
         return Mismatch.QUEUE
-    if member.is_draining and not borrows(constraints.needs):
+    if member.is_draining and not constraints.needs.borrowed:
         return Mismatch.DRAINING
     if constraints.needs_permanent_node and member.is_guest:
         return Mismatch.LIFETIME
     needs = constraints.needs
-    if needs and (not member.resources or lacking(amounts_of(declared(needs)), total_of(member))):
+    if needs != NO_NEEDS and (not member.resources or lacking(needs.declared.amounts, total_of(member))):
         return Mismatch.RESOURCES
     return None

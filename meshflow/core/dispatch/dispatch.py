@@ -33,8 +33,10 @@ from meshflow.core.dispatch.needs_queue import NeedsQueue, Order
 from meshflow.core.dispatch.queue import JobQueue, Waiting
 from meshflow.core.dispatch.run_queue import Free, Ranks
 from meshflow.ids import NO_NODE, NodeId, RunId
+from meshflow.protocol.job_adapter import write_needs
 from meshflow.protocol.member import Member, Status, common_ailment
 from meshflow.protocol.messages import Offer
+from meshflow.protocol.needs import NO_NEEDS, Needs
 from meshflow.protocol.resources import DURATION, total_of
 from meshflow.protocol.structs import Struct, field
 from meshflow.protocol.waits import Mismatch, PassedOver
@@ -120,7 +122,7 @@ class Allotment(Struct):
     to: NodeId
     jobs: tuple[Waiting, ...]
     backlog: int
-    needs: str = ""
+    needs: Needs = NO_NEEDS
     """What the node has booked for each job; empty: it has granted credit."""
     forfeited: int | None = None
     """The credit that is given up (invariant 5); None: the node keeps it."""
@@ -212,7 +214,11 @@ class Dispatcher:
     def demand_lines(self) -> list[tuple[str, str, int]]:
         """The waiting jobs that the nodes of a pool could run, as queue, needs and number."""
         counts = [*((each, len(line.jobs)) for each, line in self._lines.items()), *self.with_needs.demand_lines]
-        return [(each.queue_option, each.needs, count) for each, count in counts if not each.needs_permanent_node]
+        return [
+            (each.queue_option, write_needs(each.needs), count)
+            for each, count in counts
+            if not each.needs_permanent_node
+        ]
 
     def passed_over(self) -> dict[RunId, list[PassedOver]]:
         """By dag run, the nodes that could run waiting jobs, but are worse than others or lack a folder."""
@@ -314,9 +320,9 @@ class Dispatcher:
         """Add tasks of one run that wait for slots. They run best at their `home`, which has `home_bytes` of the large
         inputs of each. Without a home, these bytes are on no node. `is_first`: they go before the run's other tasks of
         this priority."""
-        if home and home not in self.match(constraints._replace(needs="")).nodes:
+        if home and home not in self.match(constraints._replace(needs=NO_NEEDS)).nodes:
             home = NO_NODE
-        if constraints.needs:
+        if constraints.needs != NO_NEEDS:
             jobs = self.with_needs.line_for(run, tasks, constraints, priority)
         else:
             user = self.shares.users[run].key[0] if run in self.shares.users else ""
@@ -455,7 +461,7 @@ class Dispatcher:
         for to, given in made.jobs.items():
             shares, priority, users = self._announce_backlog(to, now)
             allotments.append(
-                Allotment(to, tuple(given), sum(shares.values()), "", made.forfeited.get(to), priority, users)
+                Allotment(to, tuple(given), sum(shares.values()), NO_NEEDS, made.forfeited.get(to), priority, users)
             )
         if self.with_needs.is_active:
             allotments += [Allotment(to, (*given,), 0, needs) for to, needs, given in self.with_needs.assign(now)]

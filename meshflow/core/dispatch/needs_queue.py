@@ -26,8 +26,10 @@ from meshflow.core.dispatch.fair_share import FairShare
 from meshflow.core.dispatch.queue import JobQueue, Waiting
 from meshflow.core.dispatch.run_queue import Ranks
 from meshflow.ids import NodeId, RunId
+from meshflow.protocol.job_adapter import read_needs, write_needs
 from meshflow.protocol.member import Member
 from meshflow.protocol.messages import Want
+from meshflow.protocol.needs import NO_NEEDS, Needs
 from meshflow.protocol.resources import (
     CPUS,
     DURATION,
@@ -35,7 +37,6 @@ from meshflow.protocol.resources import (
     MEMORY,
     Amounts,
     amounts_of,
-    cpus_of,
     pools_of,
     total_of,
 )
@@ -75,9 +76,9 @@ class _Line(Struct, frozen=False, eq=False):
 
     @property
     def kind(self) -> tuple[object, ...]:
-        amounts = amounts_of(self.constraints.needs).items()
+        amounts = self.constraints.needs.amounts.items()
         rough = [(name, count.bit_length() if name in (MEMORY, DURATION) else count) for name, count in amounts]
-        return self.constraints._replace(needs=""), self.priority, *rough
+        return self.constraints._replace(needs=NO_NEEDS), self.priority, self.constraints.needs.borrowed, *rough
 
 
 class NeedsQueue:
@@ -91,12 +92,12 @@ class NeedsQueue:
         self._members: Sequence[Member] = ()
         self._by_id: dict[NodeId, Member] | None = None
         self._fitting: dict[tuple[NodeId, ...], dict[NodeId, None]] = {}
-        self._lines: dict[str, dict[tuple[Constraints, int], _Line]] = {}
+        self._lines: dict[Needs, dict[tuple[Constraints, int], _Line]] = {}
         """By needs, and by constraints and priority."""
         self._kinds: dict[tuple[object, ...], OrderedDict[_Line, None]] = {}
         """The lines that fit a node."""
         self._places: dict[RunId, dict[int, _Line]] = {}
-        self._bookings: dict[NodeId, list[str]] = {}
+        self._bookings: dict[NodeId, list[Needs]] = {}
         self._last_sent: dict[NodeId, tuple[object, float]] = {}
         """What each node was told last, and when."""
         self._owed: dict[NodeId, None] = {}
@@ -235,23 +236,23 @@ class NeedsQueue:
     # --- nodes ---
 
     def booked(self, node: NodeId, needs: Sequence[str]) -> None:
-        """A node has set aside what these jobs need."""
+        """A node has set aside what these jobs need, as its `Booked` says."""
         if node in self._nodes:
-            self._bookings.setdefault(node, []).extend(needs)
+            self._bookings.setdefault(node, []).extend(map(read_needs, needs))
             self.is_active = True
 
-    def assign(self, now: float) -> Iterator[tuple[NodeId, str, list[Waiting]]]:
+    def assign(self, now: float) -> Iterator[tuple[NodeId, Needs, list[Waiting]]]:
         """Use the bookings: each node with the needs that it has booked, and the jobs for them."""
         bookings, self._bookings = self._bookings, {}
         for node, booked in bookings.items():
             self._owed[node] = None  # So it learns which of its bookings were not needed.
-            jobs: dict[str, list[Waiting]] = {}
+            jobs: dict[Needs, list[Waiting]] = {}
             for needs in booked:
                 if (job := self._pop(node, needs, now)) is not None:
                     jobs.setdefault(needs, []).append(job)
             yield from ((node, needs, given) for needs, given in jobs.items())
 
-    def _pop(self, node: NodeId, needs: str, now: float) -> Waiting | None:
+    def _pop(self, node: NodeId, needs: Needs, now: float) -> Waiting | None:
         while lines := [line for line in self._lines.get(needs, {}).values() if node in line.nodes]:
             line = min(lines, key=lambda line: (line.jobs.precedence, line.since))
             if self._precedence(line, node) < 0:
@@ -283,10 +284,11 @@ class NeedsQueue:
         """Ranks say who should get a slot. Jobs that something else limits on that node would leave it unused while
         they wait for their rank, so they take turns."""
         is_first, rank = line.jobs.urgency(line.jobs.next_run)
-        total, cpus = total_of(self._nodes[node]), cpus_of(line.constraints.needs)
-        needs = [(name, count) for name, count in amounts_of(line.constraints.needs).items() if name != DURATION]
-        is_limited = any(count * total.get(CPUS, 1) > cpus * total.get(name, 0) for name, count in needs)
-        return Order(line.priority, is_first, None if is_limited else rank)
+        total = total_of(self._nodes[node])
+        needs = line.constraints.needs
+        used = [(name, count) for name, count in needs.amounts.items() if name != DURATION]
+        is_limited = any(count * total.get(CPUS, 1) > needs.slots * total.get(name, 0) for name, count in used)
+        return Order(line.priority, is_first, None if is_limited or needs.borrowed else rank)
 
     def wants(self, now: float) -> list[tuple[NodeId, tuple[Want, ...]]]:
         """The nodes that must be told now what waits for them. Must be called after `assign`."""
@@ -332,7 +334,7 @@ class NeedsQueue:
 
     def _wants_of(self, member: Member, lines: Sequence[_Line], now: float) -> tuple[Want, ...]:
         self._deferred.pop(member.id, None)
-        wants: dict[str, Want] = {}
+        wants: dict[Needs, Want] = {}
         places = self._ranked[member.id] = self._places_of(
             [line for line in lines if member.id in line.nodes], member.id
         )
@@ -344,7 +346,14 @@ class NeedsQueue:
                     self._deferred.setdefault(member.id, []).append(line)
                 user = self._shares.user_of(line.jobs.next_run)
                 wants[needs] = Want(
-                    needs, count, line.priority, precedence, waited_s, member.id in line.holders, places[line], user
+                    write_needs(needs),
+                    count,
+                    line.priority,
+                    precedence,
+                    waited_s,
+                    member.id in line.holders,
+                    places[line],
+                    user,
                 )
         return tuple(wants.values())
 

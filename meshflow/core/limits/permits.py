@@ -12,8 +12,8 @@ from collections.abc import Container, Iterable, Mapping
 
 from meshflow.core.timers import CachedDeadline
 from meshflow.protocol.limits import Limit
+from meshflow.protocol.needs import Needs
 from meshflow.protocol.permits import Permit, PermitsWanted, Places
-from meshflow.protocol.resources import Amounts, base_name
 from meshflow.protocol.structs import Struct
 
 _GRACE_S = 0.5
@@ -47,10 +47,10 @@ class Permits:
 
     # --- for the bookings ---
 
-    def places_for(self, needs: Amounts) -> Places:
+    def places_for(self, needs: Needs) -> Places:
         """What a job needs a permit for; empty: nothing. Borrowed places are covered by the permit of their lender."""
-        limits = [(name, limit) for name in needs if (limit := self.limits.get(base_name(name)))]
-        places = [(limit, needs[name] if name == limit.name else 0) for name, limit in limits]
+        own = dict(needs.named)
+        places = [(self.limits[name], own.get(name, 0)) for name, _ in needs.declared.named if name in self.limits]
         return tuple([(limit.name, count) for limit, count in places if count or limit.starts])
 
     def period_s(self, places: Places) -> float:

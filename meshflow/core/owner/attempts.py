@@ -21,6 +21,7 @@ from meshflow.protocol.effects import Effect, Emit, Send
 from meshflow.protocol.events import JobRequeued
 from meshflow.protocol.jobs import ChainJob, GroupJob
 from meshflow.protocol.messages import Cancel, Work
+from meshflow.protocol.needs import Needs
 from meshflow.protocol.records import Noted, TaskEnded, TaskStarted, ValuesLost
 
 
@@ -108,7 +109,7 @@ class Attempts:
         return [] if self._fold.stop is stop else self.stop_messages()
 
     def lose(
-        self, task: int, why: str, needs: str = "", *, is_preempted: bool = False, is_excused: bool = False
+        self, task: int, why: str, needs: Needs | None = None, *, is_preempted: bool = False, is_excused: bool = False
     ) -> list[Effect]:
         """End the current attempt of a task without a report. The other arguments are those of `lost_entry`."""
         attempt, node = self._active.get(task)

@@ -12,9 +12,10 @@ from meshflow.errors import PeerError, UsageError
 from meshflow.ids import RunId
 from meshflow.protocol import wire
 from meshflow.protocol.graph import DagSpec, TaskSpec, check
+from meshflow.protocol.job_adapter import read_needs, write_loans
 from meshflow.protocol.limits import limit_of
+from meshflow.protocol.needs import Loan, Needs
 from meshflow.protocol.records import Stop, TaskCalled
-from meshflow.protocol.resources import amounts_of, base_name, lent_by, to_text
 from meshflow.protocol.task_calls import StartCall
 from meshflow.protocol.waits import Mismatch
 
@@ -52,38 +53,43 @@ class CallAdmission:
         names = tuple([self._unique_name(each.name) for each in own])
         definition = request.spec, request.payloads, arguments, names
         kept_wait = None if lent or fold.calls.root_of(task) in fold.calls.renewed else request.kept_wait
-        return TaskCalled(task, request.key, request.site, *definition, request.label, is_cleanup, kept_wait, lent)
+        return TaskCalled(
+            task, request.key, request.site, *definition, request.label, is_cleanup, kept_wait, write_loans(lent)
+        )
 
-    def lent_by(self, task: int) -> str:
+    def lent_by(self, task: int) -> tuple[Loan, ...]:
         """What the calls of the running attempt at a task may borrow, from this task or from its callers."""
         fold, (attempt, _, _) = self._fold, self._fold.started_on.get(task, (0, 0, ""))
-        inherited = amounts_of(fold.calls.of_task[task].lent if task in fold.calls.of_task else "")
-        own = lent_by(self._run, task, attempt, amounts_of(fold.needs.of(task, fold.tasks.shapes[task])))
-        nearest = {base_name(name): (name, count) for name, count in (*inherited.items(), *own.items())}
-        return to_text(dict(nearest.values())) if nearest else ""
+        inherited = fold.calls.of_task[task].lent if task in fold.calls.of_task else ()
+        own = fold.needs.of(task, fold.tasks.shapes[task]).lent_by(self._run, task, attempt)
+        nearest = {loan.name: loan for loan in (*inherited, *own)}
+        return tuple(sorted(nearest.values()))
 
-    def _lending_problems(self, task: int, own: Sequence[TaskSpec], caller: Caller, lent: str) -> Iterator[str]:
+    def _lending_problems(
+        self, task: int, own: Sequence[TaskSpec], caller: Caller, lent: tuple[Loan, ...]
+    ) -> Iterator[str]:
         fold = self._fold
-        for name, count in [(base_name(name), count) for name, count in amounts_of(lent).items()]:
-            if caller.unrepeatable_lent not in ("", lent):
+        for name, count, _ in lent:
+            if caller.unrepeatable_lent not in ((), lent):
                 yield (
                     f"its caller was interrupted while it held {name!r}, so all its calls would run again, but one of "
                     "them has at_most_once"
                 )
-            for child in [each for each in own if name in amounts_of(each.needs)]:
-                if (needed := amounts_of(child.needs)[name]) > count:
+            for child in [each for each in own if name in read_needs(each.needs).amounts]:
+                needs = read_needs(child.needs)
+                if (needed := needs.amounts[name]) > count:
                     yield f"{child.name!r} needs {name}={needed}, but its caller holds only {name}={count}"
-                lender = next(each for each in self._with_callers(task) if name in self._declared_needs(each))
+                lender = next(each for each in self._with_callers(task) if name in self._declared_needs(each).amounts)
                 if lender in fold.started_on and (node := self._dispatcher.members.get(fold.started_on[lender][2])):
-                    mismatches = match(requirements(child.queue, child.needs, child.at_most_once), [node]).mismatches
+                    mismatches = match(requirements(child.queue, needs, child.at_most_once), [node]).mismatches
                     if mismatches.get(node.id, Mismatch.DRAINING) is not Mismatch.DRAINING:
                         yield (
                             f"{child.name!r} needs {name!r}, which its caller holds on node {node.name}, but cannot "
                             "run there; give the caller the same queue, or take this need from the caller"
                         )
 
-    def _declared_needs(self, task: int) -> list[str]:
-        return [*map(base_name, amounts_of(self._fold.needs.of(task, self._fold.tasks.shapes[task])))]
+    def _declared_needs(self, task: int) -> Needs:
+        return self._fold.needs.of(task, self._fold.tasks.shapes[task]).declared
 
     def _problems(self, task: int, own: Sequence[TaskSpec]) -> Iterator[str]:
         calls, settings = self._fold.calls, self._settings

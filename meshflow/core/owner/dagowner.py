@@ -40,8 +40,10 @@ from meshflow.ids import NodeId, workflow_of
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.effects import Effect
 from meshflow.protocol.graph import DagDefinition
+from meshflow.protocol.job_adapter import read_needs
 from meshflow.protocol.jobs import DagJob
 from meshflow.protocol.messages import Reports
+from meshflow.protocol.needs import NO_NEEDS, Needs
 from meshflow.protocol.noted_adapter import (
     as_noted,
 )
@@ -186,12 +188,15 @@ class DagOwner:
         lines = []
         for task in () if PAUSED in self.scheduler.suspensions else self.fold.unsplit():
             spec = self.fold.spec_of(task)
-            if not spec.limit and not requirements(spec.queue, spec.needs, spec.at_most_once).needs_permanent_node:
+            if (
+                not spec.limit
+                and not requirements(spec.queue, read_needs(spec.needs), spec.at_most_once).needs_permanent_node
+            ):
                 count = self.fold.ready_rows(task, self._reports.list_lengths)
                 lines.append((spec.queue, spec.needs, max(0, count - 1)))
         return lines
 
-    def sendable(self, tasks: Sequence[int], needs: str = "") -> list[int]:
+    def sendable(self, tasks: Sequence[int], needs: Needs = NO_NEEDS) -> list[int]:
         """Of the tasks that the dispatcher has given to a node, those that are still queued, and still have the `needs`
         that the node has reserved. A task whose needs have changed is queued again."""
         queued = self.scheduler.states.select(tasks, QUEUED)

@@ -58,6 +58,7 @@ from meshflow.protocol.jobs import ChainJob, DagJob
 from meshflow.protocol.keys import run_of
 from meshflow.protocol.member import Member
 from meshflow.protocol.messages import Forfeited, Owned, Reports, RunOpen, Signal, SignalAnswer, Wanted, Work
+from meshflow.protocol.needs import NO_NEEDS
 from meshflow.protocol.outcome_adapter import read_outcome, read_stop
 from meshflow.protocol.outcomes import Outcome
 from meshflow.protocol.records import Batch, Entry, RunEnded, RunRecord, State, Stop, StopAsked
@@ -701,13 +702,14 @@ def dispatch_jobs(dispatcher: Dispatcher, dags: Mapping[RunId, DagOwner], agenda
     effects: list[Effect] = []
     for allotment in dispatcher.assign(now, dags):
         jobs: list[DagJob] = []
-        pack_size = 1 if allotment.needs else size_for(len(allotment.jobs), dispatcher.slots(allotment.to))
+        is_booked = allotment.needs != NO_NEEDS
+        pack_size = 1 if is_booked else size_for(len(allotment.jobs), dispatcher.slots(allotment.to))
         of_runs: dict[RunId, list[int]] = {}
         for waiting in allotment.jobs:
             of_runs.setdefault(waiting.run, []).append(waiting.task)
         for run, tasks in of_runs.items():
             open_tasks = dags[run].sendable(tasks, allotment.needs)
-            for _ in range(0 if allotment.needs else len(tasks) - len(open_tasks)):
+            for _ in range(0 if is_booked else len(tasks) - len(open_tasks)):
                 dispatcher.refund(allotment.to)
             if len(open_tasks) < len(tasks):
                 dispatcher.shares.invalidate(run)

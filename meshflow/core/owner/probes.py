@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from meshflow.core.dispatch.constraints import requirements
 from meshflow.core.dispatch.dispatch import Dispatcher
 from meshflow.core.run.dagrun import DagRun
+from meshflow.protocol.needs import NO_NEEDS, Needs
 
 
 class Probes:
@@ -38,9 +39,9 @@ class Probes:
         # A pool must learn what its tasks need before it waits for batch jobs.
         return may_lack or any(node not in self._dispatcher.guests for node in nodes)
 
-    def needs(self, task: int) -> str:
+    def needs(self, task: int) -> Needs:
         """What the next attempt at a task needs."""
-        return "" if self.is_due(task) else self._fold.needs.of(task, self._fold.tasks.shapes[task])
+        return NO_NEEDS if self.is_due(task) else self._fold.needs.of(task, self._fold.tasks.shapes[task])
 
     def forget(self, tasks: Iterable[int]) -> None:
         """The inputs of these tasks may change."""

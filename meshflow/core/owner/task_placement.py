@@ -11,6 +11,7 @@ from meshflow.core.owner.probes import Probes
 from meshflow.core.run.dagrun import DagRun
 from meshflow.core.run.durations import kind_of_name
 from meshflow.ids import NodeId, RunId
+from meshflow.protocol.needs import NO_NEEDS
 from meshflow.protocol.outcomes import ErrorKind, Outcome
 from meshflow.protocol.records import Stop
 
@@ -42,8 +43,8 @@ class TaskPlacement:
     def constraints(self, task: int) -> Constraints:
         """The constraints of the next attempt at a task."""
         found = self._without_avoidance(task)
-        if found.needs and self.probes.is_due(task):
-            found = found._replace(needs="")
+        if found.needs != NO_NEEDS and self.probes.is_due(task):
+            found = found._replace(needs=NO_NEEDS)
         if task in self._histories:
             avoided = self.faults.avoided(self._kind(task), history := self._histories[task])
             found = found._replace(avoided=self.folders.after_failure(avoided, history) if self.folders else avoided)

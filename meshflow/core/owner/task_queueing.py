@@ -18,6 +18,7 @@ from meshflow.core.run import order
 from meshflow.core.run.dagrun import DagRun
 from meshflow.core.run.packs import packs
 from meshflow.ids import NO_NODE, NodeId, RunId
+from meshflow.protocol.needs import NO_NEEDS
 
 
 class _Position(NamedTuple):
@@ -90,7 +91,7 @@ class TaskQueueing:
 
     def _plan(self, tasks: Sequence[int], position: _Position) -> Sequence[int]:
         """Give tasks whose results will meet the same home, and queue them. Returns the other tasks."""
-        nodes = self._dispatcher.match(position.constraints._replace(needs="")).nodes
+        nodes = self._dispatcher.match(position.constraints._replace(needs=NO_NEEDS)).nodes
         if not 1 < len(nodes) < len(tasks) or (paths := self._ranking.paths) is None:
             return tasks
         planned: dict[int, None] = {}

@@ -5,6 +5,7 @@ from meshflow.core.run.task_graph import TaskGraph
 from meshflow.ids import dag_run_name
 from meshflow.protocol.earlier_calls import CALLS, offer_key
 from meshflow.protocol.graph import OF_LISTS
+from meshflow.protocol.job_adapter import write_loans
 from meshflow.protocol.jobs import CalledAs, InstanceJob, SingleJob
 from meshflow.protocol.messages import Finished
 from meshflow.protocol.outcome_adapter import read_outcome, with_outcome
@@ -18,7 +19,7 @@ def called_job(job: SingleJob, graph: TaskGraph) -> SingleJob:
     task = job.attempt.task
     local_names, path = graph.calls.of_task[task].local_names, graph.path_of(task)
     code = graph.tasks.shapes[task].fingerprint.partition(OF_LISTS)[0]
-    code += graph.calls.of_task[task].lent  # The state of an instrument does not outlast its holder.
+    code += write_loans(graph.calls.of_task[task].lent)  # The state of an instrument does not outlast its holder.
     offer = offer_key(dag_run_name(job.attempt.run), path) if CALLS in graph.spec.reusing else ""
     called = CalledAs(translate(job.name, local_names), path, code, offer)
     inputs = [

@@ -40,7 +40,7 @@ from typing import assert_never
 
 from meshflow.core.run.counts import Counts
 from meshflow.core.run.failures import Failures
-from meshflow.core.run.needs import Needs
+from meshflow.core.run.needs import RunNeeds
 from meshflow.core.run.notes import merged
 from meshflow.core.run.outcome import caused_by_task, is_more_severe, not_started, run_ended
 from meshflow.core.run.packs import ends_of
@@ -51,7 +51,9 @@ from meshflow.core.run.temporaries import Temporaries
 from meshflow.ids import NO_NODE, NodeId
 from meshflow.protocol.graph import AFTER_FILES_SLOT, AFTER_SLOT, FILES_SLOT, DagSpec, Tasks, TaskSpec, instance_name
 from meshflow.protocol.inbox import ValueWait
+from meshflow.protocol.job_adapter import read_loans, read_needs
 from meshflow.protocol.jobs import Input
+from meshflow.protocol.needs import Loan
 from meshflow.protocol.noted_adapter import (
     CallDropped,
     CallFound,
@@ -144,7 +146,7 @@ class DagRun(TaskGraph):
         self.resumes: Counter[int] = Counter()
         self.lost_on: dict[tuple[int, NodeId], None] = {}
         """The tasks and nodes of the losses that have counted."""
-        self.needs = Needs()
+        self.needs = RunNeeds()
         self.value_waits: dict[int, ValueWait] = {}
         self.started_on: dict[int, tuple[int, int, NodeId]] = {}
         """`{task: (attempt, epoch, node)}` of running attempts, according to the log."""
@@ -360,7 +362,7 @@ class DagRun(TaskGraph):
         self._append(dag)
         if entry.kept_wait is not None:
             self.value_waits[dag.result] = entry.kept_wait
-        self._borrow(tasks, entry.lent)
+        self._borrow(tasks, read_loans(entry.lent))
         self._is_tolerant = True
         self.counts.total += len(tasks)
         self.states += [State.WAITING] * len(tasks)
@@ -379,7 +381,7 @@ class DagRun(TaskGraph):
             [Step(tuple([task for task in tasks if not self._parents[task]])), self._release_all(unblocked)]
         )
 
-    def _borrow(self, tasks: Sequence[int], lent: str) -> None:
+    def _borrow(self, tasks: Sequence[int], lent: Sequence[Loan]) -> None:
         for task in tasks if lent else ():
             self.needs.borrow(task, self.tasks.shapes[task], lent)
 
@@ -427,7 +429,7 @@ class DagRun(TaskGraph):
         if entry.rows is not None:
             self._add_instances(task, entry.rows, self._links_of(entry))
             self.needs.add_rows(self.instances(task), self.tasks.shapes[task], entry.needs)
-            self._borrow(self.instances(task), self.calls.of_task[task].lent if is_called else "")
+            self._borrow(self.instances(task), self.calls.of_task[task].lent if is_called else ())
         elif entry.new_rows is not None:
             self._unneeded += self.rows.renew(self.instances(task), entry.new_rows)
         if rows := entry.rows or entry.new_rows:
@@ -504,12 +506,12 @@ class DagRun(TaskGraph):
         if cause is Cause.INTERRUPTED:
             self.resumes[entry.task] += 1
         elif cause is Cause.PREEMPTED and entry.needs:
-            self.needs.own[entry.task] = entry.needs
+            self.needs.own[entry.task] = read_needs(entry.needs)
         elif entry.state is State.LOST and not entry.is_excused:
             self.losses[entry.task] += 1
             self.lost_on[entry.task, node] = None
         elif entry.needs:
-            self.needs.note_raise(entry.task, entry.needs)
+            self.needs.note_raise(entry.task, read_needs(entry.needs))
         elif entry.state is State.FAILED and not entry.is_excused:
             self.failures[entry.task] += 1
             self.calls.supersede_failed(entry.task)

@@ -9,10 +9,10 @@ from collections import defaultdict
 from collections.abc import Sequence
 
 from meshflow.core.run.dagrun import DagRun
+from meshflow.protocol.job_adapter import read_needs
 from meshflow.protocol.outcome_adapter import read_outcome
 from meshflow.protocol.outcomes import Cause
 from meshflow.protocol.records import State, TaskEnded
-from meshflow.protocol.resources import DURATION, amounts_of
 
 _GUESS_S = 0.1
 """A task about which nothing is known. It is less than any `duration`."""
@@ -93,9 +93,10 @@ class Durations:
     def _declared(self, task: int) -> tuple[str, float]:
         """The kind of a task, and its size without a correction."""
         run = self._run
-        mapped, needs = run.mapped_of(task), run.needs.own.get(task) or run.tasks.shapes[task].needs
+        mapped = run.mapped_of(task)
+        needs = run.needs.own.get(task, read_needs(run.tasks.shapes[task].needs))
         kind = kind_of_name(run.tasks.names[mapped]) if mapped in run.calls.specs else self._kinds[mapped]
-        return (kind + _DECLARED, size) if needs and (size := amounts_of(needs).get(DURATION)) else (kind, 1.0)
+        return (kind + _DECLARED, needs.duration_s) if needs.duration_s else (kind, 1.0)
 
     def _sized(self, task: int) -> tuple[str, float]:
         kind, size = self._declared(task)

@@ -5,7 +5,6 @@ Every field of `TaskSpec` is in `EXCLUDING_OPTIONS` or in `HARMLESS_OPTIONS`. Th
 
 from collections.abc import Iterable, Sequence
 from functools import partial
-from operator import attrgetter
 
 from meshflow.core.run.dagrun import DagRun
 from meshflow.core.run.packs import packs
@@ -40,12 +39,18 @@ HARMLESS_OPTIONS: tuple[tuple[tuple[str, ...], str], ...] = (
 )
 """The other fields, and the reason why they exclude no task."""
 
-# These getters read all fields in one call into C, because a run may have a million tasks.
-_pack_options = attrgetter(*[name for name, kinds, _ in EXCLUDING_OPTIONS if PackJob in kinds])
-_chain_options = attrgetter(*[name for name, kinds, _ in EXCLUDING_OPTIONS if ChainJob in kinds])
-_PLAIN_TASK = TaskSpec(name="", queue="", payload="")
-_PACK_DEFAULTS = _pack_options(_PLAIN_TASK)
-_CHAIN_DEFAULTS = _chain_options(_PLAIN_TASK)
+_DEFAULTS: dict[type[GroupJob], dict[str, object]] = {
+    kind: {name: TaskSpec._field_defaults[name] for name, kinds, _ in EXCLUDING_OPTIONS if kind in kinds}
+    for kind in _BOTH
+}
+
+
+def _excluding_option(spec: TaskSpec, kind: type[GroupJob]) -> str:
+    """The first option that excludes a task from this kind of job; empty: there is none."""
+    for name, default in _DEFAULTS[kind].items():
+        if getattr(spec, name) != default:
+            return name
+    return ""
 
 
 def may_chain(run: DagRun, task: int) -> bool:
@@ -56,7 +61,7 @@ def may_chain(run: DagRun, task: int) -> bool:
         return False
     if run.spec.reusing and run.mapped_name(task) in run.spec.reusing:  # Only an `InstanceJob` looks for its row.
         return False
-    return _chain_options(run.tasks.shapes[task]) == _CHAIN_DEFAULTS
+    return not _excluding_option(run.tasks.shapes[task], ChainJob)
 
 
 def pack_key(run: DagRun, task: int) -> object:
@@ -64,7 +69,7 @@ def pack_key(run: DagRun, task: int) -> object:
     if task >= run.defined_count:  # The job of an instance has its row, and that of a called task its path.
         return task
     spec = run.tasks.shapes[task]
-    if task in run.calls.callers or _pack_options(spec) != _PACK_DEFAULTS:
+    if task in run.calls.callers or _excluding_option(spec, PackJob):
         return task
     return spec.payload, spec.queue, spec.persist, run.attempts[task], run.parents(task)
 

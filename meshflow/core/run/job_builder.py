@@ -9,6 +9,7 @@ from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.directives import Directives
 from meshflow.protocol.graph import Names, TaskSpec
 from meshflow.protocol.jobs import ChainJob, Input, InstanceJob, PackJob, SingleJob, TaskJob, shared_fields
+from meshflow.protocol.needs import NO_NEEDS
 from meshflow.protocol.records import Value
 from meshflow.protocol.structs import replace
 
@@ -33,7 +34,7 @@ class JobBuilder:
             "name": run.tasks.names[task],
             "queue": spec.queue,
             "profile": run.profile_of(spec),
-            "needs": "" if is_probe else run.needs.of(task, spec),
+            "needs": NO_NEEDS if is_probe else run.needs.of(task, spec),
             "is_resumable": spec.resumes > 0,
             "workflow": self._workflow,
             "payload": spec.payload,

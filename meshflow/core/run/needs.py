@@ -5,67 +5,73 @@ from collections import Counter
 from collections.abc import Sequence
 
 from meshflow.protocol.graph import TaskSpec
-from meshflow.protocol.resources import CPUS, MEMORY, Amounts, amounts_of, borrowing, declared, lacking, to_text
+from meshflow.protocol.job_adapter import read_needs, read_row_needs
+from meshflow.protocol.needs import NO_NEEDS, Loan, Needs
+from meshflow.protocol.resources import MEMORY, Amounts, lacking
+from meshflow.protocol.structs import replace
 
 MAX_RAISES = 3
 """How often a task or call is tried again with more memory."""
 
-_SPLIT = to_text({CPUS: 1})
+_SPLIT = Needs(cpus=1)
 """Splitting a list is little work, but only nodes that know needs can do it for a task that has some."""
 
 
-class Needs:
+class RunNeeds:
     """The needs of the tasks that differ from those in their definition."""
 
     def __init__(self) -> None:
-        self.own: dict[int, str] = {}
+        self.own: dict[int, Needs] = {}
         self.raises: Counter[int] = Counter()
 
-    def of(self, task: int, spec: TaskSpec) -> str:
+    def of(self, task: int, spec: TaskSpec) -> Needs:
         """Those of a task with this definition."""
-        return self.own.get(task) or first_needs(spec)
+        return self.own[task] if task in self.own else first_needs(spec)
 
     def add_rows(self, instances: Sequence[int], spec: TaskSpec, rows: str) -> None:
         """A mapped task was split."""
         self.own.update(zip(instances, of_rows(spec, rows), strict=False))
 
-    def borrow(self, task: int, spec: TaskSpec, lent: str) -> None:
+    def borrow(self, task: int, spec: TaskSpec, lent: Sequence[Loan]) -> None:
         """The callers of a task lend these resources."""
-        if (needs := self.of(task, spec)) and (borrowed := borrowing(needs, lent)) != needs:
-            self.own[task] = borrowed
+        needs = self.of(task, spec).borrowing(lent)
+        if needs.borrowed:
+            self.own[task] = needs
 
-    def note_raise(self, task: int, needs: str) -> None:
+    def note_raise(self, task: int, needs: Needs) -> None:
         """A task has run out of memory, and needs this from now on."""
         self.own[task] = needs
         self.raises[task] += 1
 
 
-def first_needs(spec: TaskSpec) -> str:
+def first_needs(spec: TaskSpec) -> Needs:
     """Those of the first attempt at a task with this definition."""
-    return spec.needs if spec.splits is None else _SPLIT if spec.needs or spec.needs_code else ""
+    if spec.splits is None:
+        return read_needs(spec.needs)
+    return _SPLIT if spec.needs or spec.needs_code else NO_NEEDS
 
 
-def of_rows(spec: TaskSpec, rows: str) -> list[str]:
+def of_rows(spec: TaskSpec, rows: str) -> list[Needs]:
     """Those of the instances of a mapped task, from the lines that its split has reported; none without lines."""
-    lines = rows.split("\n") if rows and spec.needs_code else []
-    merged = {line: to_text({**amounts_of(spec.needs), **amounts_of(line)}) for line in dict.fromkeys(lines)}
-    return [merged[line] or _SPLIT for line in lines]
+    reported = read_row_needs(rows) if spec.needs_code else []
+    common = read_needs(spec.needs)
+    merged = {own: common.updated(own.amounts) or _SPLIT for own in dict.fromkeys(reported)}
+    return [merged[own] for own in reported]
 
 
-def with_more_memory(needs: str, peak_bytes: int, nodes: Sequence[Amounts]) -> str:
+def with_more_memory(needs: Needs, peak_bytes: int, nodes: Sequence[Amounts]) -> Needs | None:
     """The needs after an attempt has run out of memory at this peak: twice as much, or all that the largest of the
-    `nodes` has. Empty: none of them has more than was not enough."""
-    amounts = amounts_of(needs)
-    too_little = max(amounts.get(MEMORY, 0), peak_bytes)
-    largest = max((node.get(MEMORY, 0) for node in nodes if not lacking(amounts_of(declared(needs)), node)), default=0)
+    `nodes` has. None: none of them has more than was not enough."""
+    too_little = max(needs.memory_bytes, peak_bytes)
+    largest = max((node.get(MEMORY, 0) for node in nodes if not lacking(needs.declared.amounts, node)), default=0)
     if not 0 < too_little < largest:
-        return ""
-    return to_text({**amounts, MEMORY: min(_rounded_up(2 * too_little), largest)})
+        return None
+    return replace(needs, memory_bytes=min(_rounded_up(2 * too_little), largest))
 
 
-def memory_advice(more: str) -> str:
+def memory_advice(more: Needs | None) -> str:
     """What helps a task that is not tried again, from the result of `with_more_memory`."""
-    return f"give it {memory_option(amounts_of(more)[MEMORY])}" if more else "no node has more memory for it"
+    return f"give it {memory_option(more.memory_bytes)}" if more else "no node has more memory for it"
 
 
 def memory_option(size_bytes: int) -> str:

@@ -11,11 +11,13 @@ from meshflow.core.run.readers import remover_links
 from meshflow.labels import labels_after
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.graph import TaskSpec
+from meshflow.protocol.job_adapter import write_needs
 from meshflow.protocol.messages import Finished
+from meshflow.protocol.needs import Needs
 from meshflow.protocol.outcome_adapter import read_outcome, with_outcome
 from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State, Stop, TaskEnded
-from meshflow.protocol.resources import DURATION, MEMORY, Amounts, amount_text, amounts_of
+from meshflow.protocol.resources import DURATION, Amounts, amount_text
 from meshflow.protocol.row_inputs import inputs_after
 from meshflow.protocol.structs import replace
 
@@ -81,8 +83,8 @@ def out_of_memory_entry(end: TaskEnded, fold: DagRun, nodes: Sequence[Amounts]) 
     more = with_more_memory(needs, peak_bytes, nodes)
     outcome = replace(read_outcome(end), cause=Cause.OUT_OF_MEMORY)
     if more and not spec.at_most_once and fold.needs.raises[end.task] < MAX_RAISES:
-        summary = f"{outcome.summary}; it gets {memory_option(amounts_of(more)[MEMORY])} now"
-        return with_outcome(replace(end, retry=True, needs=more), outcome.with_summary(summary))
+        summary = f"{outcome.summary}; it gets {memory_option(more.memory_bytes)} now"
+        return with_outcome(replace(end, retry=True, needs=write_needs(more)), outcome.with_summary(summary))
     return with_outcome(end, outcome.with_summary(f"{outcome.summary}; {memory_advice(more)}"))
 
 
@@ -97,7 +99,14 @@ def _with_inputs(end: TaskEnded, report: Finished, fold: DagRun, count: int) -> 
 
 
 def lost_entry(
-    attempt: Attempt, why: str, fold: DagRun, node: str, max_losses: int, needs: str = "", *, is_excused: bool = False
+    attempt: Attempt,
+    why: str,
+    fold: DagRun,
+    node: str,
+    max_losses: int,
+    needs: Needs | None = None,
+    *,
+    is_excused: bool = False,
 ) -> TaskEnded:
     """The log entry for an attempt that was lost on the node of that name. With the `needs` of the next one, it was
     cut, and does not count."""
@@ -106,8 +115,9 @@ def lost_entry(
     if spec.at_most_once:
         end, reason = replace(end, state=State.FAILED, retry=False), f"{reason}; it may run at most once"
     elif needs:
-        reason = f"{reason}; the next one gets {amount_text(DURATION, amounts_of(needs)[DURATION])}"
-        end, cause = replace(end, needs=needs), Cause.PREEMPTED
+        reason = f"{reason}; the next one gets {amount_text(DURATION, needs.duration_s)}"
+        end = replace(end, needs=write_needs(needs))
+        cause = Cause.PREEMPTED
     elif is_excused:
         end = replace(end, is_excused=True)
     elif fold.losses[attempt.task] + 1 >= max_losses:

@@ -17,6 +17,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from meshflow.core.run.call_paths import call_path
 from meshflow.protocol import wire
 from meshflow.protocol.graph import DagSpec, Edge, TaskSpec
+from meshflow.protocol.job_adapter import read_loans
+from meshflow.protocol.needs import Loan
 from meshflow.protocol.noted_adapter import (
     CallChange,
     CallDropped,
@@ -82,7 +84,7 @@ class Call(Struct, frozen=False):
     is_cleanup: bool
     is_repeatable: bool
     open_count: int
-    lent: str
+    lent: tuple[Loan, ...]
     """As in `TaskCalled`."""
     has_failure: bool = False
     is_superseded: bool = False
@@ -105,7 +107,7 @@ class Caller(Struct, frozen=False):
     lost_attempt: int | None = None
     """The attempt whose loss has caused the last restart; None: there was another cause."""
     superseded_keys: dict[str, None] = field(default_factory=dict)
-    unrepeatable_lent: str = ""
+    unrepeatable_lent: tuple[Loan, ...] = ()
     """`Call.lent` of a call with `at_most_once`, or with such a call below it."""
 
 
@@ -150,7 +152,7 @@ class TaskCalls:
             is_cleanup=entry.is_cleanup,
             is_repeatable=not any(task.at_most_once for task in dag.tasks.values()),
             open_count=count,
-            lent=entry.lent,
+            lent=read_loans(entry.lent),
         )
         caller = self.callers.setdefault(entry.caller, Caller(first_attempt=attempt))
         caller.by_key[call.key] = caller.open[call.key] = call

@@ -31,6 +31,8 @@ from meshflow.labels import without_colors
 from meshflow.passwords import hide_passwords
 from meshflow.protocol.graph import DagSpec, Tasks, TaskSpec, instance_name
 from meshflow.protocol.inbox import ValueWait
+from meshflow.protocol.job_adapter import read_needs, write_needs
+from meshflow.protocol.needs import NO_NEEDS
 from meshflow.protocol.noted_adapter import (
     NodeUnobserved,
     WaitChanged,
@@ -61,7 +63,6 @@ from meshflow.protocol.records import (
     Value,
     ValuesLost,
 )
-from meshflow.protocol.resources import declared
 from meshflow.protocol.structs import Struct, field, replace
 
 _NO_ATTEMPT = (Cause.RETURNED, Cause.DECLINED)
@@ -167,7 +168,7 @@ class TaskView(Struct, frozen=False, gc=False):
     first_started_at: float | None = None
     """The start of its first attempt; None: no attempt was repeated."""
     needs: str = ""
-    """What its latest or next attempt needs (`protocol/resources.py`)."""
+    """What its latest or next attempt needs as text, such as `cpus=4 gpus=1`."""
     raises: int = 0
     """How often it has run out of memory, and has got more."""
     at_most_once: bool = False
@@ -268,9 +269,9 @@ class TaskTable(Struct, frozen=False, kw_only=True):
         given = Tasks.of(spec.tasks)
         self.spec, self._shapes, self.counts = spec, given.shapes, Counts(len(given))
         self.tasks = list(map(TaskView, given.names, [shape.queue for shape in given.shapes]))
-        if any(first_needs(shape) or shape.at_most_once or shape.limit for shape in given.kinds()):
+        if any(first_needs(shape) != NO_NEEDS or shape.at_most_once or shape.limit for shape in given.kinds()):
             for task, shape in zip(self.tasks, given.shapes, strict=True):
-                task.needs = first_needs(shape)
+                task.needs = write_needs(first_needs(shape))
                 if shape.splits is None:  # These options of a mapped task apply to its instances.
                     task.at_most_once, task.limit = shape.at_most_once, shape.limit
 
@@ -364,7 +365,9 @@ class TaskTable(Struct, frozen=False, kw_only=True):
         self.called.update(dict.fromkeys(dag.tasks, dag))
         self.counts.total += len(dag.tasks)
         for spec in dag.tasks.values():
-            task = TaskView(spec.name, spec.queue, label=entry.label, needs=first_needs(spec), caller=entry.caller)
+            task = TaskView(
+                spec.name, spec.queue, label=entry.label, needs=write_needs(first_needs(spec)), caller=entry.caller
+            )
             self.local_names[spec.name] = dag.local_names[spec.name]
             if spec.splits is None:
                 task.at_most_once, task.limit = spec.at_most_once, spec.limit
@@ -436,7 +439,7 @@ class TaskTable(Struct, frozen=False, kw_only=True):
     def _await_retry(self, task: TaskView, entry: TaskEnded, ended_at: float) -> None:
         task.state, task.first_started_at = State.QUEUED, task.first_started_at or task.started_at
         if entry.needs:
-            task.needs = declared(entry.needs)
+            task.needs = write_needs(read_needs(entry.needs).declared)
             task.raises += task.outcome.cause is Cause.OUT_OF_MEMORY
         elif entry.state is State.FAILED and not entry.is_excused:
             task.failures += 1
@@ -480,8 +483,10 @@ class TaskTable(Struct, frozen=False, kw_only=True):
         for instance in added if task.caller is not None else ():
             instance.caller = task.caller
         if first_needs(spec):
-            for instance, needs in zip(added, of_rows(spec, entry.needs) or [spec.needs] * count, strict=False):
-                instance.needs = needs
+            for instance, needs in zip(
+                added, of_rows(spec, entry.needs) or [read_needs(spec.needs)] * count, strict=False
+            ):
+                instance.needs = write_needs(needs)
         self.tasks += added
 
     def _end_pack(self, entry: PackEnded, at: float) -> None:

@@ -23,7 +23,9 @@ from collections.abc import Container, Iterable, Sequence
 from meshflow.core.limits.permits import Permits
 from meshflow.ids import NodeId
 from meshflow.protocol.attempts import Attempt
+from meshflow.protocol.job_adapter import read_needs
 from meshflow.protocol.messages import Want
+from meshflow.protocol.needs import Loan, Needs, Unit
 from meshflow.protocol.permits import Places
 from meshflow.protocol.resources import (
     CPUS,
@@ -31,15 +33,8 @@ from meshflow.protocol.resources import (
     GPUS,
     MAX_AMOUNT,
     MEMORY,
-    amounts_of,
-    base_name,
-    borrows,
     lacking,
-    lent_by,
     to_text,
-    unit,
-    with_devices,
-    with_period,
 )
 from meshflow.protocol.structs import Struct, field, replace
 
@@ -71,9 +66,16 @@ class Capacity(Struct):
         return to_text(self.amounts(self.max_cpus or slots, now))
 
 
+_Source = str | tuple[str, str]
+"""The name of a resource of this node, or the name and the lender of a loan."""
+
+_Amounts = dict[_Source, int]
+
+
 class _Want(Struct, frozen=False):
     owner: NodeId
     want: Want
+    needs: Needs
     count: int
     """The number of jobs that have not arrived."""
     since: float
@@ -81,14 +83,14 @@ class _Want(Struct, frozen=False):
 
 
 class _Booking(Struct):
-    needs: dict[str, int]
+    needs: _Amounts
     lapses_at: float = math.inf
     devices: tuple[str, ...] = ()
     permit: int = 0
-    lent: dict[str, int] = field(default_factory=dict)
+    lent: _Amounts = field(default_factory=dict)
     """Its named resources, as its calls borrow them."""
-    units: dict[str, list[str]] = field(default_factory=dict)
-    """By the names in `needs`."""
+    units: dict[_Source, list[Unit]] = field(default_factory=dict)
+    """By the sources in `needs`."""
     user: str = ""
     has_ended: bool = False
 
@@ -104,12 +106,12 @@ class Bookings:
         self.lacks_slots = False
         """Whether a job waits only for slots, or is about to arrive, so that plain jobs must not queue up for them."""
         self._slots = slots
-        self._wants: dict[tuple[NodeId, str], _Want] = {}
-        self._booked: dict[tuple[NodeId, str], list[_Booking]] = {}
+        self._wants: dict[tuple[NodeId, Needs], _Want] = {}
+        self._booked: dict[tuple[NodeId, Needs], list[_Booking]] = {}
         self._jobs: dict[Attempt, _Booking] = {}
         self.was_last = False
         """Whether no plain job has arrived since the last booking."""
-        self._held: dict[str, int] = {}
+        self._held: _Amounts = {}
         """What is kept for the want that holds."""
         self.capacity = capacity
         self.permits = Permits()
@@ -117,10 +119,10 @@ class Bookings:
         """When each user has last got a booking."""
 
     @property
-    def jobs(self) -> dict[Attempt, str]:
+    def jobs(self) -> dict[Attempt, Needs]:
         """What each job here has, without what it has borrowed."""
         return {
-            attempt: to_text({name: count for name, count in job.needs.items() if name == base_name(name)})
+            attempt: Needs.of({name: count for name, count in job.needs.items() if isinstance(name, str)})
             for attempt, job in self._jobs.items()
         }
 
@@ -138,8 +140,9 @@ class Bookings:
         """These jobs wait at the owner, and no others."""
         self._wants = {key: want for key, want in self._wants.items() if key[0] != owner}
         for want in wants:
-            self._wants[owner, want.needs] = _Want(owner, want, want.count, now - want.waited_s, now + _WANT_S)
-        counts = {want.needs: want.count for want in wants if want.precedence >= 0}
+            needs = read_needs(want.needs)
+            self._wants[owner, needs] = _Want(owner, want, needs, want.count, now - want.waited_s, now + _WANT_S)
+        counts = {read_needs(want.needs): want.count for want in wants if want.precedence >= 0}
         for (of, needs), booked in self._booked.items():
             if of == owner:
                 del booked[counts.get(needs, 0) :]
@@ -147,39 +150,47 @@ class Bookings:
 
     def clear(self) -> None:
         """The node accepts no more jobs, except those that borrow from its running jobs."""
-        self._wants = {key: want for key, want in self._wants.items() if borrows(key[1])}
-        self._booked = {key: booked for key, booked in self._booked.items() if borrows(key[1])}
+        self._wants = {key: want for key, want in self._wants.items() if key[1].borrowed}
+        self._booked = {key: booked for key, booked in self._booked.items() if key[1].borrowed}
 
-    def accept(self, owner: NodeId, attempt: Attempt, needs: str, free_slots: int, now: float) -> str:
-        """A job has arrived. Returns what it gets, with its devices; empty: there is no room for it. `free_slots` does
+    def accept(self, owner: NodeId, attempt: Attempt, needs: Needs, free_slots: int, now: float) -> Needs | None:
+        """A job has arrived. Returns what it gets, with its devices; None: there is no room for it. `free_slots` does
         not contain `kept_slots`."""
         amounts, permit, user = self._amounts(needs), 0, ""
-        places = self.permits.places_for(amounts) if self.permits.limits else ()
+        places = self.permits.places_for(needs) if self.permits.limits else ()
         if booked := self._booked.get((owner, needs)):
             permit, user = booked[0].permit, booked.pop(0).user
             self.kept_slots -= 1
         elif places or lacking(amounts, _minus(self._free(now), self._held) | {CPUS: free_slots}):
-            return ""
+            return None
         else:
             self.kept_slots += amounts[CPUS] - 1
         if (want := self._wants.get((owner, needs))) is not None:
             want.count -= 1
         used = [device for job in self._jobs.values() for device in job.devices]
         devices = tuple([device for device in self.capacity.devices if device not in used][: amounts.get(GPUS, 0)])
-        lent = lent_by(attempt.run, attempt.task, attempt.attempt, amounts)
+        lent = _of_loans(needs.lent_by(attempt.run, attempt.task, attempt.attempt))
         units = {name: self._free_units(name)[:count] for name, count in amounts.items()} if lent else {}
         self._jobs[attempt], self.is_active = _Booking(amounts, math.inf, devices, permit, lent, units, user), True
-        text = to_text(amounts if CPUS in amounts_of(needs) else amounts | {CPUS: 0})
-        text = " ".join([text, *(each for own in units.values() for each in own)])
-        return with_devices(with_period(text, self.permits.period_s(places)), devices)
+        return replace(
+            needs,
+            cpus=amounts[CPUS] if needs.cpus else 0,
+            devices=devices,
+            units=tuple([unit for own in units.values() for unit in own]),
+            period_s=self.permits.period_s(places),
+        )
 
-    def _free_units(self, name: str) -> list[str]:
+    def _free_units(self, source: _Source) -> list[Unit]:
         """Those of this node, or those of the lender."""
-        count, jobs = dict(self.capacity.offers).get(name, 0), self._jobs.values()
-        units = [unit(name, index) for index in range(count if count <= _MAX_UNITS else 0)]
-        for lender in [job for job in jobs if name in job.lent]:
-            units = next(own for of, own in lender.units.items() if base_name(of) == base_name(name))
-        taken = [each for job in jobs for each in job.units.get(name, ())]
+        jobs = self._jobs.values()
+        if isinstance(source, str):
+            count = dict(self.capacity.offers).get(source, 0)
+            units = [Unit(source, number) for number in range(count if count <= _MAX_UNITS else 0)]
+        else:
+            name, _ = source
+            of_lender = [own for job in jobs if source in job.lent for own in job.units.values()]
+            units = [unit for own in of_lender for unit in own if unit.name == name]
+        taken = [each for job in jobs for each in job.units.get(source, ())]
         return [each for each in units if each not in taken]
 
     def book(
@@ -210,7 +221,8 @@ class Bookings:
         wants = self._in_order(self._wants.values(), lending)
         lowest = {each.want.user: each.want.priority for each in wants}
         for at, each in enumerate(wants):  # It grows: a want that was served comes again after the others.
-            key, needs = (each.owner, each.want.needs), self._amounts(each.want.needs)
+            key = each.owner, each.needs
+            needs = self._amounts(each.needs)
             if each.count <= len(self._booked.get(key, ())):
                 continue
             want, missing = each.want, lacking(needs, free)
@@ -222,16 +234,15 @@ class Bookings:
             # An owner refuses bookings for a job that it defers. `plain_priority` may be older than that decision.
             if want.priority != rival_priority and each.owner not in clients and want.precedence >= 0:
                 has_turn = want.priority > rival_priority or (has_turn and not plain_waits)
-            places = self.permits.places_for(needs) if self.permits.limits and has_turn and not missing else ()
+            places = self.permits.places_for(each.needs) if self.permits.limits and has_turn and not missing else ()
             permit = self.permits.take(places) if places else 0
             if places and not permit:
                 count = min(each.count - len(self._booked.get(key, ())), free[CPUS] // needs[CPUS])
                 if self.permits.request(places, count, now):
                     free, self.kept_slots, self.lacks_slots = _minus(free, needs), self.kept_slots + needs[CPUS], True
             elif has_turn and not missing:
-                self._booked.setdefault(key, []).append(
-                    _Booking(needs, now + _BOOKING_S, permit=permit, user=want.user)
-                )
+                booking = _Booking(needs, now + _BOOKING_S, permit=permit, user=want.user)
+                self._booked.setdefault(key, []).append(booking)
                 new.setdefault(each.owner, []).append(each.want.needs)
                 free, used, self.kept_slots = _minus(free, needs), used + needs[CPUS], self.kept_slots + needs[CPUS]
                 each.since, each.want, self.was_last = now, replace(each.want, holds=False), True
@@ -266,7 +277,7 @@ class Bookings:
     def _return_permits(self, now: float) -> None:
         waiting = Counter[Places]()
         for key, each in self._wants.items():
-            places = self.permits.places_for(amounts_of(each.want.needs))
+            places = self.permits.places_for(each.needs)
             waiting[places] += max(0, each.count - len(self._booked.get(key, ())))
         taken = [*self._jobs.values(), *(each for booked in self._booked.values() for each in booked)]
         self.permits.retain({each.permit: None for each in taken}, waiting, now)
@@ -279,16 +290,18 @@ class Bookings:
             return 2 * (used + cpus) <= self._slots
         return want.holds or 2 * used < self._slots
 
-    def _amounts(self, needs: str) -> dict[str, int]:
-        amounts = amounts_of(needs)
-        cpus = amounts.get(CPUS) or 1
-        return {**amounts, CPUS: min(cpus, self._slots) if cpus <= self.capacity.max_cpus else cpus}
+    def _amounts(self, needs: Needs) -> _Amounts:
+        amounts = _of_loans(needs.borrowed)
+        amounts.update(needs.amounts.items())
+        cpus = needs.slots
+        amounts[CPUS] = min(cpus, self._slots) if cpus <= self.capacity.max_cpus else cpus
+        return amounts
 
-    def _free(self, now: float) -> dict[str, int]:
+    def _free(self, now: float) -> _Amounts:
         taken = [*self._jobs.values(), *(each for booked in self._booked.values() for each in booked)]
         return _minus(self._total(now), *[each.needs for each in taken])
 
-    def _total(self, now: float) -> dict[str, int]:
+    def _total(self, now: float) -> _Amounts:
         """What the node has, what the limits of the mesh allow, and what its jobs lend."""
         lent = {name: count for job in self._jobs.values() if not job.has_ended for name, count in job.lent.items()}
         return dict.fromkeys(self.permits.limits, MAX_AMOUNT) | lent | self.capacity.amounts(self._slots, now)
@@ -315,7 +328,11 @@ def _order(each: _Want) -> tuple[int, bool, int, int, float]:
     return -each.want.priority, not each.want.holds, -each.want.precedence, each.want.place, each.since
 
 
-def _minus(amounts: dict[str, int], *taken: dict[str, int]) -> dict[str, int]:
+def _of_loans(loans: Iterable[Loan]) -> _Amounts:
+    return {(loan.name, loan.lender): loan.amount for loan in loans}
+
+
+def _minus(amounts: _Amounts, *taken: _Amounts) -> _Amounts:
     left = dict(amounts)
     for needs in taken:
         for name, count in needs.items():
@@ -324,7 +341,7 @@ def _minus(amounts: dict[str, int], *taken: dict[str, int]) -> dict[str, int]:
     return left
 
 
-def _kept_for(needs: dict[str, int], missing: Sequence[str]) -> dict[str, int]:
+def _kept_for(needs: _Amounts, missing: Sequence[_Source]) -> _Amounts:
     """What is kept for a want that holds, and lacks the `missing` names (invariant 3)."""
     if any(name not in (CPUS, MEMORY) for name in missing):
         return needs | {CPUS: 0, MEMORY: 0}

@@ -7,6 +7,7 @@ from meshflow.core.worker.outbox import Outbox
 from meshflow.ids import NodeId
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.jobs import Job
+from meshflow.protocol.needs import NO_NEEDS
 from meshflow.protocol.records import Value
 from meshflow.protocol.structs import Struct
 
@@ -84,7 +85,7 @@ class HeldJobs:
         held, attempts = HeldJob(job, codes, owner, now), job.attempts
         self._held.update(dict.fromkeys(attempts[: job.width], held))
         self._behind.update(dict.fromkeys(attempts[job.width :], held))
-        if job.needs:  # Its slots are free.
+        if job.needs != NO_NEEDS:  # Its slots are free.
             self._waiting.appendleft(job.attempt)
         else:
             self._waiting.append(job.attempt)

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 
 from meshflow.protocol.jobs import BatchJob, Job, LeaseJob
+from meshflow.protocol.needs import NO_NEEDS
 
 _WEIGHT = 0.2
 """The weight of the latest task in the average. Recent tasks matter most, but a single unusual one does not."""
@@ -34,7 +35,7 @@ def median_s(began_at: float, ended_at: Sequence[float]) -> float:
 
 def kind_of(job: Job) -> str:
     """The kind of a job. The durations of one kind say nothing about other kinds."""
-    return "needs" if job.needs else _KINDS.get(type(job), "task")
+    return "needs" if job.needs != NO_NEEDS else _KINDS.get(type(job), "task")
 
 
 class Pace:

@@ -38,6 +38,7 @@ from meshflow.ids import NodeId, RunId, calls_of, is_calls, workflow_of
 from meshflow.protocol.asks import OwnerLookup, PendingAsks
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.effects import AnswerTask, Effect, FetchBlobs, Kill, NotifyStopping, Recall, Resize, Send, Start
+from meshflow.protocol.job_adapter import write_needs
 from meshflow.protocol.jobs import ChainJob, Job, LeaseJob, PackJob, TaskJob
 from meshflow.protocol.messages import (
     Booked,
@@ -52,10 +53,10 @@ from meshflow.protocol.messages import (
     SignalAnswer,
     Work,
 )
+from meshflow.protocol.needs import NO_NEEDS
 from meshflow.protocol.permits import USE_PERMIT
 from meshflow.protocol.records import RunRecord, State, Value
 from meshflow.protocol.requests import LoadRun, WriteOutput
-from meshflow.protocol.resources import borrows
 from meshflow.protocol.structs import replace
 
 _MAX_CODES = 256
@@ -153,8 +154,14 @@ class Worker:
     def booked(self) -> tuple[tuple[Attempt, str, bool], ...]:
         """The attempts that have needs or lend their slots, as in `NodeStatus`."""
         lending = self._signals.lending
-        jobs = dict.fromkeys(lending, "") | self.bookings.jobs
-        return tuple([(attempt, needs, attempt in lending) for attempt, needs in jobs.items() if attempt in self._held])
+        jobs = dict.fromkeys(lending, NO_NEEDS) | self.bookings.jobs
+        return tuple(
+            [
+                (attempt, write_needs(needs), attempt in lending)
+                for attempt, needs in jobs.items()
+                if attempt in self._held
+            ]
+        )
 
     def blobs_of(self, attempt: Attempt) -> list[Value]:
         """The large inputs of an attempt on this node."""
@@ -180,7 +187,7 @@ class Worker:
 
     def work(self, sender: NodeId, work: Work, now: float) -> None:
         """Jobs have arrived. A job that is already here is a repeated one and changes nothing."""
-        if not (work.jobs and work.jobs[0].needs):
+        if not work.jobs or work.jobs[0].needs == NO_NEEDS:
             self._credit.arrived(sender, sum(job.width for job in work.jobs), work.backlog, work.priority, work.users)
             self.bookings.was_last, self._plain_until = False, -math.inf
         self._codes.add(work.codes)
@@ -192,12 +199,12 @@ class Worker:
                 continue
             self._epochs.note(attempt.run, attempt.epoch)
             codes = self._codes.find(job.payloads)
-            if (self.is_draining and not borrows(job.needs)) or codes is None:
+            if (self.is_draining and not job.needs.borrowed) or codes is None:
                 for each in job.attempts:
                     self._note_returned(job, each)
                     self._report(Returned(each, lacks_code=codes is None), sender)
                 continue
-            if job.needs:
+            if job.needs != NO_NEEDS:
                 self._accept(job, codes, sender, now)
                 continue
             self._pace.set_kind(kind_of(job))
@@ -218,7 +225,7 @@ class Worker:
     def _accept(self, job: Job, codes: dict[str, bytes], owner: NodeId, now: float) -> None:
         granted = self.bookings.accept(owner, job.attempt, job.needs, self._slots - len(self._held), now)
         held = self._held.add(replace(job, needs=granted or job.needs), codes, owner, now)
-        if not granted:
+        if granted is None:
             self._return_job(held)
 
     def cancel(self, attempts: Sequence[Attempt]) -> list[Effect]:

@@ -40,6 +40,7 @@ from meshflow.protocol.dependencies import Kind, decode
 from meshflow.protocol.graph import DagDefinition
 from meshflow.protocol.inspection import AskContacts, AskFacts, Contacts, Facts, Failure, Target
 from meshflow.protocol.inspection_messages import AskInspection, Inspected
+from meshflow.protocol.job_adapter import read_needs
 from meshflow.protocol.member import Member, Status
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.replicas import ReplicaState
@@ -446,9 +447,9 @@ def _uses(mesh: Mesh, dag: RunRecord) -> Iterator[Use]:
         task = table.spec_of(row.task)
         for each in decode(row.dependencies).dependencies:
             if each.kind is Kind.PACKAGE and not each.detail:
-                yield Use(dag.workflow, task.queue, task.needs, module=each.name)
+                yield Use(dag.workflow, task.queue, read_needs(task.needs), module=each.name)
             elif each.kind in ON_VOLUMES and (folder := _folder_of(each.detail)).rstrip("/") not in served:
-                yield Use(dag.workflow, task.queue, task.needs, folder=folder)
+                yield Use(dag.workflow, task.queue, read_needs(task.needs), folder=folder)
 
 
 @cache

@@ -8,7 +8,7 @@ from contextlib import suppress
 
 from meshflow.interpreter import process_environment
 from meshflow.models import job_needs
-from meshflow.protocol.resources import CPUS, amounts_of, devices_of
+from meshflow.protocol.needs import Needs
 from meshflow.system import host_resources
 from meshflow.system.error_analysis import KilledAtLimit, exit_error, foreign_text, program_of
 from meshflow.system.out_of_memory import OomKills
@@ -20,14 +20,16 @@ _KILLED = r"\b(?:code|status) (?:137|-9)\b|SIGKILL|BrokenProcessPool|TerminatedW
 """How libraries and programs say that a child process was killed."""
 
 
-def apply(needs: str) -> None:
+def apply(needs: Needs) -> None:
     """Set the variables for threads and devices. All jobs of a process have the same ones (`Assignment.tenant`)."""
-    is_first, job_needs.granted = not job_needs.granted, needs
-    pinned, cpus = process_environment.pinned_variables, amounts_of(needs).get(CPUS)
+    is_first = not job_needs.granted
+    job_needs.granted = needs
+    pinned = process_environment.pinned_variables
+    cpus = needs.cpus
     if cpus:
         pinned |= dict.fromkeys(host_resources.THREAD_VARIABLES, str(cpus))
-    if devices := devices_of(needs):
-        pinned[host_resources.device_variable()] = ",".join(devices)
+    if needs.devices:
+        pinned[host_resources.device_variable()] = ",".join(needs.devices)
     os.environ.update(pinned)
     if cpus and is_first and "numpy" in sys.modules:  # With `node.preload`, it has read the variables of the node.
         with suppress(ImportError):

@@ -5,7 +5,7 @@ import time
 
 from meshflow.attempts.attempt import TaskAttempt
 from meshflow.processes.runner.node_link import TaskClient
-from meshflow.protocol.resources import period_of
+from meshflow.protocol.needs import Needs
 
 _FIRST_SETTLE_S = 2.0
 """The first task of its kind in a process may have to import its libraries."""
@@ -23,15 +23,15 @@ def announce(attempt: TaskAttempt, client: TaskClient) -> None:
     """
     needs = attempt.job.needs
     settle_s = _settle_s(attempt.limit or attempt.defined_as, attempt.settle_s)
-    if period_of(needs):  # With a limit of its own too, the task waits for its owner, for an unknown time.
+    if needs.period_s:  # With a limit of its own too, the task waits for its owner, for an unknown time.
         time.sleep(client.use_permit(math.inf if attempt.limit else settle_s))
     if attempt.limit:
         client.begin(settle_s)
 
 
-def announce_call(function: str, needs: str, client: TaskClient) -> None:
+def announce_call(function: str, needs: Needs, client: TaskClient) -> None:
     """The same for a call of the function with this digest."""
-    if period_of(needs):
+    if needs.period_s:
         time.sleep(client.use_permit(_settle_s(function, _CALL_SETTLE_S)))
 
 

@@ -16,6 +16,7 @@ from meshflow.processes.runner.chains import Chain
 from meshflow.processes.runner.node_link import NodeLink, TaskClient
 from meshflow.processes.runner.reset import ProcessState
 from meshflow.protocol.jobs import SingleJob
+from meshflow.protocol.needs import NO_NEEDS
 from meshflow.protocol.outcomes import Outcome
 from meshflow.system import process_group
 from meshflow.system.memory_file import MemoryFile
@@ -52,7 +53,7 @@ class NodeHost(RecordingHost, frozen=False, kw_only=True):
         self.options = attempt.task.job_options
         self.retry_on = attempt.retry_on
         process_group.awaits_checkpoints = attempt.job.is_resumable
-        if attempt.limit or attempt.job.needs:
+        if attempt.limit or attempt.job.needs != NO_NEEDS:
             limited.announce(attempt, self.client)
         task_context.task_number = self.number
         if attempt.may_call:

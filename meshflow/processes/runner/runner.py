@@ -67,6 +67,7 @@ from meshflow.protocol.jobs import (
     SingleJob,
     TaskJob,
 )
+from meshflow.protocol.needs import NO_NEEDS
 from meshflow.protocol.outcomes import PLAIN, Cause, Outcome
 from meshflow.protocol.records import State
 from meshflow.protocol.structs import replace
@@ -223,7 +224,7 @@ class TaskRunner:
 
     def _run_job(self, number: int, job: Job, files: _Files, room_bytes: int) -> bool:
         """Run a job, and report the ends of its attempts. Returns whether the process can take no further job."""
-        if job.needs:
+        if job.needs != NO_NEEDS:
             grant.apply(job.needs)
         if isinstance(job, DagJob):
             observer.listen()
@@ -239,7 +240,7 @@ class TaskRunner:
                 return self._run_chain(number, job, files, room_bytes)
             case BatchJob():
                 code = self._codes.pop(job.payload, None)
-                client = TaskClient(self._link, number) if job.needs else None
+                client = TaskClient(self._link, number) if job.needs != NO_NEEDS else None
                 end = self._run_calls(partial(self._callees.run_batch, job, code, files, number, self._cells, client))
             case LeaseJob():
                 end = self._run_calls(partial(self._lease, job))

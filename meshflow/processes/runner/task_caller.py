@@ -34,7 +34,6 @@ from meshflow.protocol import wire
 from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State, Value
 from meshflow.protocol.requests import GetBlob
-from meshflow.protocol.resources import has_named
 from meshflow.protocol.structs import replace
 from meshflow.protocol.task_calls import (
     CALL,
@@ -94,7 +93,7 @@ class TaskCaller:
         """Whether the result of a call can be the result of the task. A step adds its files."""
         self._settings = CallSettings(task, job, bundle)
         self._scope = Scope(load_defaults(attempt.call_defaults), self._settings.project, job.queue)
-        self._requests = CallRequests(bundle, self._settings, repr(job.attempt) if has_named(job.needs) else "")
+        self._requests = CallRequests(bundle, self._settings, repr(job.attempt) if job.needs.declared.named else "")
         self._ends = EndedCalls(
             lambda action, request: self._ask(CallEnds, request, action),
             lambda key: client.ask(GetBlob(workflow_of(job.attempt.run), key)),
@@ -360,7 +359,7 @@ class TaskCaller:
         """The end of the attempt, as the owner must learn it. Clean-up calls end first, because they may need an
         instrument that this task or its callers hold."""
         with suppress(RequestFailed):
-            for key in self._cleanups if has_named(self._job.needs) or self._job.called else ():
+            for key in self._cleanups if self._job.needs.declared.named or self._job.called else ():
                 self._ends.first([key])
         if isinstance(self._refusal, RunStopping):
             outcome = Outcome(Cause.RUN_STOPPED, "its calls could not go on, because its run was ending")

@@ -15,6 +15,7 @@ from meshflow.ids import RunId
 from meshflow.processes.supervisor.assignment import Assignment
 from meshflow.processes.supervisor.pool import Pool
 from meshflow.processes.supervisor.task_process import TaskProcess
+from meshflow.protocol.needs import NO_NEEDS
 from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.system.error_analysis import classify_error
 from meshflow.system.usage import ProcessClock
@@ -187,13 +188,14 @@ class Allocator:
         if (checked := (assignment.job.attempt.run, run)) != self._checked:
             self._checked = checked
             self._pool.check(run, assignment.profile)
-        if assignment.job.needs and not self._pool.free_devices(run):
+        needs = assignment.job.needs
+        if (needs.devices or needs.units) and not self._pool.free_devices(run, needs):
             return None
         if len(self.busy) < self._slots:
-            if not assignment.job.needs and (only := self._sole_process(run)) is not None:
+            if needs == NO_NEEDS and (only := self._sole_process(run)) is not None:
                 return only
             is_possible = not self.shortage.is_active or self._pool.has_idle(run)
-            return self._pool.acquire(run, assignment.profile) if is_possible else None
+            return self._pool.acquire(run, assignment.profile, needs) if is_possible else None
         if len(self.busy) > self._slots:
             return None
         next_process, count = None, _MAX_QUEUED + 1

@@ -8,7 +8,6 @@ from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.jobs import DagJob, GroupJob, Job
 from meshflow.protocol.outcomes import Outcome
 from meshflow.protocol.profile import NO_PROFILE, Interpreter, Profile, profile_of
-from meshflow.protocol.resources import CPUS, amounts_of, devices_of, units_of, with_devices
 from meshflow.protocol.structs import Struct, field, replace
 from meshflow.system.host_resources import THREAD_VARIABLES
 from meshflow.system.memory_file import MemoryFile
@@ -74,7 +73,8 @@ class Assignment(Struct, frozen=False, eq=False):
         profile = profile_of(self.job.profile)
         if self.interpreter is not None:
             profile = replace(profile, interpreter=self.interpreter)
-        if not self.job.needs or not (cpus := amounts_of(self.job.needs).get(CPUS)) or profile is NO_PROFILE:
+        cpus = self.job.needs.cpus
+        if not cpus or profile is NO_PROFILE:
             return profile
         threads = {name.encode(): b"%d" % cpus for name in THREAD_VARIABLES}  # Libraries read them at their import.
         return replace(profile, variables=profile.variables | threads)
@@ -90,13 +90,11 @@ class Assignment(Struct, frozen=False, eq=False):
             tenant = RunId(f"{tenant} {hash(self.interpreter):x}")
         elif is_calls(tenant) and profile.software is not None:  # A notebook may install something between two calls.
             tenant = RunId(f"{tenant} {profile.software.digest}")
-        if not (needs := self.job.needs):
+        needs = self.job.needs
+        if not (needs.cpus or needs.devices or needs.units):
             return tenant
-        if units := units_of(needs):
-            may_lend = isinstance(self.job, DagJob) and self.job.directives.may_lend
-            tenant = RunId(" ".join([tenant, *units, *["lends"] * may_lend]))
-        cpus = amounts_of(needs).get(CPUS)
-        return RunId(with_devices(f"{tenant} {cpus}" if cpus else tenant, devices_of(needs)))
+        may_lend = bool(needs.units) and isinstance(self.job, DagJob) and self.job.directives.may_lend
+        return RunId(f"{tenant} {needs.cpus} {needs.devices} {sorted(needs.units)} {may_lend}")
 
     @property
     def attempt(self) -> Attempt:

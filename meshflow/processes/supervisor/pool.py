@@ -26,8 +26,8 @@ from meshflow.processes.supervisor.capture import Capture
 from meshflow.processes.supervisor.fork_servers import ChildServer, ForkServers
 from meshflow.processes.supervisor.launcher import Launcher, ProcessExit, ServerLink
 from meshflow.processes.supervisor.task_process import TaskProcess, TaskProcessEvents
+from meshflow.protocol.needs import NO_NEEDS, Needs
 from meshflow.protocol.profile import NO_PROFILE, Profile
-from meshflow.protocol.resources import devices_of, units_of
 from meshflow.protocol.structs import Struct
 from meshflow.system import host_resources, out_of_memory
 from meshflow.system.file_stamps import are_current
@@ -178,10 +178,10 @@ class Pool:
             if not all(each.is_ending or are_current(each.stamps.items()) for each in own):
                 self._invalidate_warm()
 
-    def free_devices(self, run: RunId) -> bool:
+    def free_devices(self, run: RunId, needs: Needs) -> bool:
         """End the other processes that have had the devices or units of a tenant. Returns whether there is none."""
-        wanted = {*devices_of(run), *units_of(run)}
-        users = [each for each in self._processes.values() if wanted & {*devices_of(each.run), *units_of(each.run)}]
+        wanted = {*needs.devices, *needs.units}
+        users = [each for each in self._processes.values() if not wanted.isdisjoint(each.hardware)]
         chosen = next((each for each in reversed(self._idle) if each.run == run), None)  # as in `acquire`
         others = [each for each in users if each is not chosen and not (each.head and each.head.is_calling)]
         for process in others:
@@ -193,7 +193,7 @@ class Pool:
                     self._retire(process, _RETIRE_S)
         return not others
 
-    def acquire(self, run: RunId, profile: Profile = NO_PROFILE) -> TaskProcess:
+    def acquire(self, run: RunId, profile: Profile = NO_PROFILE, needs: Needs = NO_NEEDS) -> TaskProcess:
         """A process for a job of the tenant `run`. The caller must return it with `release`.
 
         Raises:
@@ -214,6 +214,7 @@ class Pool:
         if ready:
             self._ready.remove(process)
         process.run = run
+        process.hardware = (*needs.devices, *needs.units)
         self._evict_idle()
         self._make_ready_soon()
         return process
@@ -227,6 +228,7 @@ class Pool:
             return
         if not process.task_count and len(self._ready) < self._warm_count:  # All its jobs were taken back.
             process.run = RunId("")
+            process.hardware = ()
             self._ready.append(process)
             return
         idle_s = self._settings.idle_client_s if is_calls(process.run) else self._settings.idle_s

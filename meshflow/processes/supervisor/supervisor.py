@@ -64,7 +64,6 @@ from meshflow.protocol.requests import (
     SetFields,
     WriteOutput,
 )
-from meshflow.protocol.resources import MEMORY, amounts_of
 from meshflow.protocol.software import Fit
 from meshflow.protocol.structs import replace
 from meshflow.protocol.task_calls import CALL
@@ -306,7 +305,7 @@ class Supervisor:
             return
         from meshflow.processes.supervisor.memory_watch import Running, find_victim  # A node starts without it.
 
-        tasks = [Running(self._pool.process_id(each), amounts_of(head.job.needs).get(MEMORY, 0)) for each, head in busy]
+        tasks = [Running(self._pool.process_id(each), head.job.needs.memory_bytes) for each, head in busy]
         if (victim := find_victim(tasks, limit_bytes)) is not None:
             process, head = busy[victim.place]
             outcome = Outcome(Cause.OUT_OF_MEMORY, victim.reason)

@@ -38,6 +38,7 @@ from meshflow.processes.supervisor.assignment import WARM, Assignment
 from meshflow.processes.supervisor.capture import Capture
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.jobs import ChainJob, GroupJob
+from meshflow.protocol.needs import Unit
 from meshflow.protocol.outcomes import Outcome
 from meshflow.protocol.requests import WriteOutput
 from meshflow.system import linux
@@ -105,6 +106,9 @@ class TaskProcess:
     """Whether it was told to end because others need its devices."""
     oom_bytes = 0
     """The memory that it had when it was killed for lack of memory; 0: it was not."""
+
+    hardware: tuple[str | Unit, ...] = ()
+    """The devices and units of its tenant."""
 
     def __init__(
         self,

@@ -50,8 +50,8 @@ from meshflow.pickling import manager_proxies, pickler, random_streams
 from meshflow.pickling.buffers import are_plain
 from meshflow.pickling.kept_value import ArgumentProxy
 from meshflow.protocol.catalog import mark_used
+from meshflow.protocol.needs import Needs
 from meshflow.protocol.profile import Profile
-from meshflow.protocol.resources import amounts_of, to_text
 from meshflow.protocol.structs import Struct, replace
 from meshflow.rare_collection import rarely_collected
 from meshflow.session.calls.dependencies import DeferredCall, DeferredCalls
@@ -143,10 +143,10 @@ class CallOptions(Struct):
         explicit = inner.get("explicit", tuple(sorted({*self.explicit, *named})))
         return replace(options, resources=tuple(needs.items()), environment=environment, explicit=explicit)
 
-    def needs(self, name: str) -> tuple[str, RowNeeds | None]:
+    def needs(self, name: str) -> tuple[Needs, RowNeeds | None]:
         """What each call of the function with this name needs, and what depends on its arguments, if anything does."""
-        text, functions = split_needs("", self.timeout, self._resources())
-        return text, RowNeeds(f"the call of {name}", self.timeout, functions) if functions else None
+        needs, functions = split_needs("", self.timeout, self._resources())
+        return needs, RowNeeds(f"the call of {name}", self.timeout, functions) if functions else None
 
     def _resources(self) -> dict[str, Any]:
         return {name: dict(value) if type(value) is tuple else value for name, value in self.resources}
@@ -257,8 +257,8 @@ class PreparedFunction:
         if self._held is not None or managed_count != manager_proxies.pickled_count:
             call.held = self._held, arguments, keywords
         if self._row_needs is not None:
-            own = amounts_of(self._row_needs.of(*arguments, **keywords or {}))
-            call.function = replace(self._function, needs=to_text({**amounts_of(self._function.needs), **own}))
+            own = self._row_needs.of(*arguments, **keywords or {})
+            call.function = replace(self._function, needs=self._function.needs.updated(own.amounts))
         return call
 
     def plain_call(self, arguments: tuple[Any, ...]) -> Call | None:

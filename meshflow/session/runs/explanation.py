@@ -36,6 +36,7 @@ from meshflow.errors import MeshflowError, StoreUnavailable
 from meshflow.ids import is_calls, workflow_of
 from meshflow.labels import without_colors
 from meshflow.protocol.client_messages import NodeStatus
+from meshflow.protocol.job_adapter import read_needs
 from meshflow.protocol.member import Member, with_fallback_queues
 from meshflow.protocol.outcomes import Topic
 from meshflow.protocol.records import State
@@ -404,7 +405,9 @@ def _node(member: Member, status: NodeStatus | None) -> Node:
         {attempt: name for attempt, name, _ in status.running} if status and (status.booked or status.builds) else {}
     )
     booked = [
-        Booking(names[attempt], needs, is_lending, "" if is_calls(attempt.run) else workflow_of(attempt.run))
+        Booking(
+            names[attempt], read_needs(needs), is_lending, "" if is_calls(attempt.run) else workflow_of(attempt.run)
+        )
         for attempt, needs, is_lending in (status.booked if status else ())
         if attempt in names
     ]

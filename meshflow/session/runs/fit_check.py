@@ -11,9 +11,10 @@ from functools import partial
 
 from meshflow.ids import RunId
 from meshflow.protocol.graph import DagDefinition
+from meshflow.protocol.job_adapter import read_needs
 from meshflow.protocol.member import Member
 from meshflow.protocol.profile import profile_of
-from meshflow.protocol.resources import amounts_of, lacking, total_of
+from meshflow.protocol.resources import lacking, total_of
 from meshflow.protocol.software import AskFit, Fit, FitAnswer, Role
 from meshflow.session.connection.mesh import Mesh, NoMesh
 
@@ -53,7 +54,9 @@ def _warn(run: RunId, profile: bytes, lines: Iterable[tuple[str, str]], members:
     answers = mesh.ask_each([*asked.values()], partial(_question, run, profile), _ANSWER_S)
     fits = {kind: found.fit for kind, each in asked.items() if isinstance(found := answers.get(each.id), FitAnswer)}
     for queue, needs in lines:
-        serving = [each for each in members if queue in each.queues and not lacking(amounts_of(needs), total_of(each))]
+        serving = [
+            each for each in members if queue in each.queues and not lacking(read_needs(needs).amounts, total_of(each))
+        ]
         notes = notes_of({each.name: fits.get((each.host, each.software), Fit()) for each in serving})
         for subject, text in notes.items():
             if subject not in told:

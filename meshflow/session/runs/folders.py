@@ -21,6 +21,7 @@ from meshflow.packing.folder_uses import FolderUse
 from meshflow.packing.submission import Submission
 from meshflow.protocol.folders import AskFolder, BoundFolder, FolderAnswer, FolderIdentity, serving_nodes
 from meshflow.protocol.graph import WorkflowSpec
+from meshflow.protocol.job_adapter import read_needs
 from meshflow.protocol.member import HostPath, Member
 from meshflow.protocol.structs import replace
 from meshflow.session.connection.mesh import Mesh
@@ -203,7 +204,7 @@ class _Search:
     def _able_nodes(self) -> list[list[Member]]:
         """For each use, the nodes that may run its tasks."""
         uses = [use for use in self._uses if not use.is_builtin] or self._uses
-        matches = [match(requirements(use.queue, use.needs), self._nodes).mismatches for use in uses]
+        matches = [match(requirements(use.queue, read_needs(use.needs)), self._nodes).mismatches for use in uses]
         return [[node for node in self._nodes if node.id not in m or m[node.id].is_preference] for m in matches]
 
     @cached_property

@@ -8,6 +8,7 @@ from itertools import islice
 from meshflow.core.shortfall import Shortfall, shortfall_among
 from meshflow.protocol.client_messages import AskStatus
 from meshflow.protocol.graph import DagDefinition, TaskSpec
+from meshflow.protocol.job_adapter import read_needs
 from meshflow.protocol.member import Member
 from meshflow.session.connection.mesh import Mesh, NoMesh
 
@@ -28,13 +29,17 @@ def tasks_with_needs(dags: Iterable[DagDefinition], without: Container[str] = ()
 
 def unmet_needs(dags: Iterable[DagDefinition], mesh: Mesh, without: Container[str] = ()) -> list[Shortfall]:
     """What the first such tasks lack, each text with its task."""
-    tasks = [task for task in tasks_with_needs(dags, without) if shortfall_among(task.needs, task.queue, mesh.living())]
+    tasks = [
+        task
+        for task in tasks_with_needs(dags, without)
+        if shortfall_among(read_needs(task.needs), task.queue, mesh.living())
+    ]
     if tasks:
         with suppress(NoMesh):
             if len(mesh.living()) == 1:  # The node of `meshflow run` has only just started.
                 reload_limits(mesh)
             mesh.nodes()  # A node may have joined since this client has last heard of them.
-    lacks = ((task, shortfall_among(task.needs, task.queue, mesh.living())) for task in tasks)
+    lacks = ((task, shortfall_among(read_needs(task.needs), task.queue, mesh.living())) for task in tasks)
     named = (lack._replace(text=f"task {task.name!r} {lack.text}") for task, lack in lacks if lack)
     return list(islice(named, _MAX_TOLD))
 

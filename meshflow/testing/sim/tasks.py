@@ -26,12 +26,7 @@ from meshflow.protocol.resources import (
     CPUS,
     DURATION,
     GPUS,
-    MEMORY,
-    amounts_of,
-    cpus_of,
-    devices_of,
     lacking,
-    period_of,
     total_of,
 )
 from meshflow.testing.sim.caller import Requests, RunStopping, ScriptedCaller
@@ -279,7 +274,7 @@ class Tasks:
         program = Program.decode(code).of(is_split=isinstance(job, TaskJob))
         inputs = tuple(item.task for item in job.inputs)
         now = self._world.clock.now
-        wait_s = self._core.bookings.use_permit(job.attempt, 0.0, now) if period_of(job.needs) else 0.0
+        wait_s = self._core.bookings.use_permit(job.attempt, 0.0, now) if job.needs.period_s else 0.0
         execution = Execution(job.attempt, job.name, self._core.id, now + wait_s, inputs, result_of_job(job, blobs))
         self._world.executions.append(execution)
         self._world.trace("start", self._core.id, repr(job.attempt))
@@ -301,10 +296,10 @@ class Tasks:
         me, processes = self._core.membership.me, self._processes.values()
         used: Counter[str] = Counter()
         for each in processes:
-            used.update({**amounts_of(each.job.needs), CPUS: 0 if each.step else cpus_of(each.job.needs), DURATION: 0})
+            used.update({**each.job.needs.amounts, CPUS: 0 if each.step else each.job.needs.slots, DURATION: 0})
         over = lacking(used, {**total_of(me), CPUS: me.slots})
         require(not over, f"with {job.attempt}, node {me.name} is overbooked: {dict(used)}")
-        devices = [device for each in processes for device in devices_of(each.job.needs)]
+        devices = [device for each in processes for device in each.job.needs.devices]
         require(len(set(devices)) == len(devices) == used[GPUS], f"node {me.name} has given out the devices {devices}")
 
     def _on_slow_task(self, process: _Process) -> None:
@@ -430,7 +425,7 @@ class Tasks:
         attempt, program, now = process.job.attempt, process.program, self._world.clock.now
         del self._processes[attempt]
         task = (attempt.run, attempt.task)
-        memory_bytes = amounts_of(process.job.needs).get(MEMORY, 0)
+        memory_bytes = process.job.needs.memory_bytes
         is_short = not killed and program.peak_bytes > memory_bytes
         killed = Outcome(Cause.OUT_OF_MEMORY, "it ran out of memory") if is_short else killed
         must_fail = not killed and self._must_fail(process)

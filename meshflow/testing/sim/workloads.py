@@ -8,8 +8,10 @@ from itertools import pairwise
 from meshflow.core.worker.bookings import Capacity
 from meshflow.ids import RunId
 from meshflow.protocol.graph import DagDefinition, WorkflowSpec
+from meshflow.protocol.job_adapter import write_needs
+from meshflow.protocol.needs import Needs
 from meshflow.protocol.records import State, Stop
-from meshflow.protocol.resources import CPUS, GPUS, MEMORY, to_text
+from meshflow.protocol.resources import CPUS, GPUS, MEMORY
 from meshflow.testing.sim.cluster import Cluster
 from meshflow.testing.sim.programs import Options, Program, define, workflow
 
@@ -106,7 +108,9 @@ def _give_needs(rng: random.Random, tasks: dict[str, Program], options: dict[str
     """Let most tasks need something, and some of them more memory than they say."""
     for name in tasks:
         if rng.random() < 0.75:
-            options[name]["needs"] = to_text({each: rng.choice(counts) for each, counts in _NEEDS.items()})
+            options[name]["needs"] = write_needs(
+                Needs.of({each: rng.choice(counts) for each, counts in _NEEDS.items()})
+            )
         if rng.random() < 0.15 and not options[name]["at_most_once"]:
             tasks[name] = replace(tasks[name], peak_bytes=3 << 30)
 
