@@ -9,7 +9,6 @@ import click
 from meshflow.cli.base import hint
 from meshflow.cli.output import terminal_height, terminal_width
 from meshflow.client.documents import Document, document, listing, size
-from meshflow.errors import UsageError
 from meshflow.jsonable import jsonable, labels
 
 if TYPE_CHECKING:
@@ -44,14 +43,14 @@ def write_result(value: Any, path: Path) -> None:
     Raises:
         UsageError: see `exports.save`.
     """
-    from meshflow.session.runs.exports import format_of, misread_in_csv, save
+    from meshflow.session.runs.exports import FormatMismatch, format_of, misread_in_csv, save
     from meshflow.session.runs.return_values import file_for, user_data
 
     value = file_for(value, path) or user_data(value)
     try:
         save(value, path)
-    except UsageError as problem:
-        if isinstance(value, Mapping) and value and "cannot be written as" in str(problem):
+    except FormatMismatch as problem:
+        if isinstance(value, Mapping) and value:
             problem.hint = f"`meshflow result --key KEY` chooses one of its entries: {list_names(labels(value))}"
         raise
     hint(f"{path}  ({size(path.stat().st_size)})")

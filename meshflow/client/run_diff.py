@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from meshflow.client.run_search import full_arguments, path_of
 from meshflow.core.run.task_table import AttemptRow
+from meshflow.fingerprints.fingerprint import OWN_FUNCTIONS
 from meshflow.ids import flow_run_id
 from meshflow.passwords import hide_in_code
 from meshflow.protocol import dependencies
@@ -269,8 +270,10 @@ def _diff_fingerprints(one: _Run, other: _Run) -> Iterator[Difference]:
         counterpart = other.tasks.get(name)
         if counterpart is not None and name == task.group:
             (before, first), (now, second) = _ingredients(task, counterpart), _ingredients(counterpart, task)
-            names = [each or "its function" for each in {**first, **second} if first.get(each) != second.get(each)]
-            if before != now and (not names or "its function" in names or one.arguments == other.arguments):
+            changed = [each for each in {**first, **second} if first.get(each) != second.get(each)]
+            is_code_changed = not changed or any(not key or key in OWN_FUNCTIONS for key in changed)
+            if before != now and (is_code_changed or one.arguments == other.arguments):
+                names = [each or "its function" for each in changed]
                 yield Difference(name, note=f"differs in {', '.join(names) or 'its code or its arguments'}")
 
 

@@ -52,6 +52,7 @@ from meshflow.protocol.client_messages import (
     NodeStatus,
     StoreAnswers,
     StoreAsk,
+    StoreFailure,
     Watch,
     Watched,
 )
@@ -453,14 +454,14 @@ class Node:
         lookups = [effect for run in runs for effect in self._runs.run_open(self.id, run)]
         return self._worker.return_jobs_of(runs) + lookups if runs else []
 
-    def refused(self, token: int, reason: str, now: float) -> list[Effect]:
+    def refused(self, token: int, reason: str, now: float, failure: StoreFailure = StoreFailure.OTHER) -> list[Effect]:
         """The store cannot be reached, and this Ask will not be repeated. This happens only for requests of clients,
         which get an error."""
         purpose = self._asks.take(token)
         if isinstance(purpose, RunAdmission):
             self._runs.admission_failed(purpose.run)
         if isinstance(purpose, RelayedRequest | RunAdmission):
-            return [Send(purpose.to, StoreAnswers(purpose.number, (), reason))]
+            return [Send(purpose.to, StoreAnswers(purpose.number, (), reason, failure))]
         return []
 
     def is_for_client(self, token: int) -> bool:

@@ -28,7 +28,7 @@ _MAX_EXPLAINED = 128
 _PER_TASK_ATTRIBUTES = ("_name", "_job_options", "_job_needs")
 """Attributes that may differ between tasks, and do not count as their content."""
 
-_OWN_FUNCTIONS = ("its function", "its callback", "its func")
+OWN_FUNCTIONS = ("its function", "its callback", "its func")
 """The ingredient for the task's own function has no name."""
 
 Context = Mapping[str, object]
@@ -143,7 +143,7 @@ class Fingerprints:
         for name, value in task.label_parts(content).items():
             found[name], parts = self._describer.outline(value)
             for index, (label, digest) in enumerate(parts):
-                is_own = not index and name in _OWN_FUNCTIONS
+                is_own = not index and name in OWN_FUNCTIONS
                 found["" if is_own else label] = found.get("" if is_own else label, b"") + digest
         return _shortened(found)
 

@@ -41,7 +41,7 @@ class RunKeys:
             if client.waiting is wait:
                 self._reply(client, _answer(command, request, record if isinstance(record, RunRecord) else None))
 
-        def on_failure(problem: str) -> None:
+        def on_failure(problem: Exception) -> None:
             if client.waiting is wait:
                 self._reply(client, CommandError(f"TRYAGAIN the store does not answer: {problem}"))
 

@@ -97,7 +97,7 @@ class RunRequests:
                 self._engine.release(client)
             self._wake()
 
-        def on_failure(problem: str) -> None:
+        def on_failure(problem: Exception) -> None:
             if client.waiting is wait:
                 error = CommandError(f"TRYAGAIN the store does not answer: {problem}")
                 self._engine.release(client, write(error, client.protocol))

@@ -162,7 +162,7 @@ class Saver:
                 self._end(file, refused.reason, now_s)
 
         puts = [PutBlob(KEYSPACE, _key(number), data) for number, data in group.items()]
-        self._store.ask(puts, saved, lambda reason: self._end(file, reason, now_s))
+        self._store.ask(puts, saved, lambda problem: self._end(file, str(problem), now_s))
 
     def _end(self, file: BinaryIO, problem: str, now_s: int) -> None:
         file.close()

@@ -47,12 +47,12 @@ from meshflow.network.problems import (
 from meshflow.network.routes import Routes, is_node_id
 from meshflow.network.sockets import FAILED_HANDSHAKE, Monitor, SocketEvent, event_of, open_context, open_router
 from meshflow.network.wakeups import Wakeups
-from meshflow.protocol.client_messages import StoreAnswers
+from meshflow.protocol.client_messages import StoreAnswers, StoreFailure
 from meshflow.protocol.keyspace_messages import KeyspaceMessage, Piece
 from meshflow.protocol.messages import Gossip, Message, Probe, ProbeAck, ProbeNack, ProbeRequest, Sync
+from meshflow.protocol.outcome_adapter import ANSWERS_TOO_LARGE
 from meshflow.protocol.structs import Struct
 from meshflow.protocol.wire import ProtocolMismatch, decode_message, encode_message
-from meshflow.store.remote import ANSWERS_TOO_LARGE
 
 _PIECES_PER_LIMIT = 8
 """The maximum size of a message, divided by the size of a piece. Small pieces let other messages pass between them."""
@@ -367,7 +367,7 @@ class Transport:
             return data
         self._problems.note(self.me, MessageTooLarge(type(message).__name__, len(data), max_bytes))
         if isinstance(message, StoreAnswers):  # Otherwise the sender would wait in vain, and repeat its request.
-            return encode_message(StoreAnswers(message.number, (), ANSWERS_TOO_LARGE))
+            return encode_message(StoreAnswers(message.number, (), ANSWERS_TOO_LARGE, StoreFailure.TOO_LARGE))
         self.counts.dropped += 1
         return None
 

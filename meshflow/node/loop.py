@@ -22,6 +22,7 @@ from meshflow.core.membership.relaying import route, unwrap
 from meshflow.core.node import Node
 from meshflow.core.upkeep.schedules import is_request_of_loader
 from meshflow.core.worker import signals
+from meshflow.errors import StoreUnavailable
 from meshflow.event_log import log_event, log_problem
 from meshflow.ids import NodeId, is_calls, workflow_of
 from meshflow.network.key_ring import KeyRing
@@ -41,7 +42,7 @@ from meshflow.protocol import folders, wire
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.blob_messages import AskBlob, BlobAt
 from meshflow.protocol.catalog import POOLS, SCHEDULES, Entry, Recurring, pools_in
-from meshflow.protocol.client_messages import AskVitals
+from meshflow.protocol.client_messages import AskVitals, StoreFailure
 from meshflow.protocol.effects import (
     AnswerTask,
     Ask,
@@ -87,6 +88,7 @@ from meshflow.protocol.requests import (
 )
 from meshflow.protocol.software import AskFit, Fit, FitAnswer
 from meshflow.protocol.structs import replace, to_line
+from meshflow.store.base import NoPrimary
 from meshflow.store.store_thread import Refuse, Reply, StoreThread
 from meshflow.store.value_files import ValueFiles
 from meshflow.system.error_analysis import relayed_failure
@@ -454,8 +456,9 @@ class NodeLoop:
                 self.on_pools([each.value for each in pools_in(answers[1])])
             self._wake()
 
-        def refuse(problem: str) -> None:
-            self._perform(self.node.refused(token, problem, self._now()))
+        def refuse(problem: StoreUnavailable) -> None:
+            failure = StoreFailure.NO_PRIMARY if isinstance(problem, NoPrimary) else StoreFailure.OTHER
+            self._perform(self.node.refused(token, str(problem), self._now(), failure))
             self._wake()
 
         self._asks.append((requests, reply, refuse if self.node.is_for_client(token) else None, then))

@@ -45,6 +45,7 @@ from meshflow.pickling.pickler import (
     explain_unpicklable,
     format_error,
     loads,
+    uses_unpicklable,
 )
 from meshflow.sources import importer, module_state
 from meshflow.sources.importer import ActiveSnapshot, Origin, activate
@@ -488,6 +489,6 @@ def _pickle_error(task: Named, error: Exception) -> PickleFailed:
     """The error for a task that cannot be pickled. It names the attribute that causes it, if there is a single one."""
     for attribute, value in vars(task).items():
         if reason := explain_unpicklable(value):
-            hint = "; make it in the task, or in a module beside the script" if " uses '" in reason else ""
+            hint = "; make it in the task, or in a module beside the script" if uses_unpicklable(value) else ""
             return PickleFailed(f"task {task.name!r}", f"its {attribute.lstrip('_')}: {reason}{hint}")
     return PickleFailed(f"task {task.name!r}", format_error(error))

@@ -711,6 +711,11 @@ def explain_unpicklable(value: object, seen: tuple[int, ...] = ()) -> str:
     return ""
 
 
+def uses_unpicklable(value: object) -> bool:
+    """Whether this is a function with a global or a closure variable that cannot be pickled."""
+    return any(explain_unpicklable(used) for used in _closure_variables(value).values() if used is not value)
+
+
 def _closure_variables(value: object) -> Mapping[str, object]:
     """The globals and closure variables that a function mentions."""
     if not isinstance(value, FunctionType):

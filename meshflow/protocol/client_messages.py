@@ -1,5 +1,6 @@
 """Messages between clients and nodes. Nodes send some of them to each other too. Part of `messages.py`."""
 
+from enum import Enum
 from typing import NamedTuple
 
 from meshflow.ids import NodeId, RunId
@@ -33,12 +34,27 @@ class StoreAsk(Struct, tag=19):
         return "it has no store of its own" if self.is_borrowed and not me.has_store else ""
 
 
+class StoreFailure(Enum):
+    """Why a node has no answers from its store."""
+
+    OTHER = "other"
+    NO_PRIMARY = "no_primary"
+    TOO_LARGE = "too_large"
+    """The answers do not fit into a message."""
+
+    @classmethod
+    def _missing_(cls, value: object) -> "StoreFailure":
+        return cls.OTHER
+
+
 class StoreAnswers(Struct, tag=20):
     """The answers, in order; `error` is not empty if the store did not answer."""
 
     number: int
     answers: tuple[Answer, ...]
     error: str = ""
+    failure: StoreFailure | None = None
+    """The kind of the `error`. Use `outcome_adapter.read_store_failure`, because version 0.4.0 does not send it."""
 
 
 class Watch(Struct, tag=21):

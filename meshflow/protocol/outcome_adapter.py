@@ -20,6 +20,7 @@ import zlib
 from typing import TypeVar
 
 from meshflow.ids import RunId
+from meshflow.protocol.client_messages import StoreAnswers, StoreFailure
 from meshflow.protocol.messages import Finished
 from meshflow.protocol.outcomes import (
     MAX_LINE_CHARS,
@@ -222,6 +223,22 @@ def read_call_outcome(data: bytes, message: str, traceback: str) -> Outcome:
     cause, error = _infer_failure(f"{message}\n{traceback}")
     cause = next((marked for marked, start in _CALL_STARTS.items() if message.startswith(start)), cause)
     return Outcome(cause, message, traceback, error)
+
+
+# --- failed requests to the store ---
+
+NO_PRIMARY = "its replica set may be electing a primary"
+ANSWERS_TOO_LARGE = "the answers are larger than a message may be"
+"""Version 0.4.0 recognizes these two failures by their text."""
+
+
+def read_store_failure(reply: StoreAnswers) -> StoreFailure | None:
+    """The failure that a node of any version reports; None: there is none."""
+    if reply.failure is not None or not reply.error:
+        return reply.failure
+    if reply.error == ANSWERS_TOO_LARGE:
+        return StoreFailure.TOO_LARGE
+    return StoreFailure.NO_PRIMARY if NO_PRIMARY in reply.error else StoreFailure.OTHER
 
 
 # --- text without facts ---

@@ -16,13 +16,14 @@ Asks = Sequence[tuple[Sequence[Request], Sequence[Request]]]
 BUSY_S = 10.0
 """The time that a batch waits for the write lock, in seconds. A write takes milliseconds, unless the disk hangs."""
 
-NO_PRIMARY = "its replica set may be electing a primary"
-"""A part of the text of errors that usually end within seconds. Only the text of an error travels through the mesh."""
-
 ELECTION_S = 20.0
 """The time for which a command waits for a new primary. With MongoDB's own settings, an election takes 12 s."""
 
 _ELECTION_PAUSE_S = 0.1
+
+
+class NoPrimary(StoreUnavailable):
+    """A replica set does not answer, and may be electing a primary. This usually ends within seconds."""
 
 
 class Store(Protocol):
@@ -58,8 +59,8 @@ def through_election(
     while True:
         try:
             return perform()
-        except StoreUnavailable as problem:
-            if NO_PRIMARY not in str(problem) or now() >= give_up_at:
+        except NoPrimary:
+            if now() >= give_up_at:
                 raise
         sleep(_ELECTION_PAUSE_S)
 

@@ -17,7 +17,8 @@ from pymongo.errors import (
 )
 
 from meshflow.errors import PeerError, StoreError, StoreRefusal, StoreUnavailable
-from meshflow.store.base import NO_PRIMARY
+from meshflow.protocol.outcome_adapter import NO_PRIMARY
+from meshflow.store.base import NoPrimary
 
 _UNAUTHORIZED, _LOGIN_FAILED = 13, 18
 _TRANSIENT = {6, 7, 50, 64, 89, 91, 100, 112, 134, 187, 189, 262, 9001, 10058, 10107, 11600, 11602, 13435, 13436, 14031}
@@ -94,7 +95,9 @@ def _request_error(
 
 
 def _unavailable(text: str, client: MongoClient[dict[str, Any]]) -> StoreUnavailable:
-    return StoreUnavailable(f"{text}; {NO_PRIMARY}" if client.topology_description.replica_set_name else text)
+    return (
+        NoPrimary(f"{text}; {NO_PRIMARY}") if client.topology_description.replica_set_name else StoreUnavailable(text)
+    )
 
 
 def error_text(problem: PyMongoError) -> str:

@@ -15,8 +15,9 @@ from itertools import count
 from typing import Protocol
 
 from meshflow.errors import StoreError, StoreUnavailable
-from meshflow.protocol.client_messages import StoreAnswers, StoreAsk
+from meshflow.protocol.client_messages import StoreAnswers, StoreAsk, StoreFailure
 from meshflow.protocol.member import Destination
+from meshflow.protocol.outcome_adapter import read_store_failure
 from meshflow.protocol.requests import (
     Answer,
     CreateDocument,
@@ -28,11 +29,9 @@ from meshflow.protocol.requests import (
     Request,
     SetFields,
 )
+from meshflow.store.base import NoPrimary
 from meshflow.store.document import items_to_set, new_section, sections_to_create, values_to_add
 from meshflow.store.values import Refusal
-
-ANSWERS_TOO_LARGE = "the answers are larger than a message may be"
-"""The `StoreAnswers.error` of a node if the answers do not fit into a message."""
 
 
 class AskTooLarge(StoreError):
@@ -107,20 +106,24 @@ class RemoteStore:
 
     def _ask(self, requests: Sequence[Request]) -> list[Answer]:
         reasons = []
+        error_class = StoreUnavailable
         for holder in self._ordered_holders():
             try:
                 reply = self._call(holder, StoreAsk(next(self._numbers), tuple(requests)))
             except StoreUnavailable as problem:
                 reasons.append(str(problem))
                 continue
-            if reply.error == ANSWERS_TOO_LARGE:
-                raise AnswersTooLarge(ANSWERS_TOO_LARGE)
+            failure = read_store_failure(reply) if reply.error else None
+            if failure is StoreFailure.TOO_LARGE:
+                raise AnswersTooLarge(reply.error)
+            if failure is StoreFailure.NO_PRIMARY:
+                error_class = NoPrimary
             if not reply.error and len(reply.answers) == len(requests):
                 self._last = holder
                 return list(reply.answers)
             reasons.append(f"the node at '{holder}': {reply.error or 'the number of its answers is wrong'}")
         detail = "; ".join(reasons) or "no node of this mesh says that it has the store"
-        raise StoreUnavailable(f"the store cannot be reached through the mesh: {detail}")
+        raise error_class(f"the store cannot be reached through the mesh: {detail}")
 
     def _ordered_holders(self) -> Iterator[Destination]:
         """The addresses of the nodes, beginning with the one that answered last."""

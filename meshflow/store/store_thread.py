@@ -22,7 +22,7 @@ from contextlib import suppress
 from functools import partial
 from socket import socket
 
-from meshflow.errors import MeshflowError, StoreFull, StoreRefusal, UsageError
+from meshflow.errors import MeshflowError, StoreFull, StoreRefusal, StoreUnavailable, UsageError
 from meshflow.event_log import log_problem
 from meshflow.protocol.records import Claimed
 from meshflow.protocol.requests import (
@@ -41,7 +41,7 @@ from meshflow.protocol.requests import (
     Sweep,
 )
 from meshflow.protocol.structs import Struct
-from meshflow.store.base import Store, perform_asks
+from meshflow.store.base import NoPrimary, Store, perform_asks
 from meshflow.store.frames import has_answers
 from meshflow.store.remote import TooLargeForMesh
 from meshflow.store.store_process import StoreProcess
@@ -57,7 +57,7 @@ _QUICK_CLOSE_S = 0.5
 _DISPOSABLE = (*READS, RegisterNode, ForgetNode, CreateScheduled, RemoveRun, RemoveOrphans, RemoveNodes, Sweep)
 
 Reply = Callable[[list[Answer]], None]
-Refuse = Callable[[str], None]
+Refuse = Callable[[StoreUnavailable], None]
 _Finish = Callable[[], list[list[Answer]]]
 
 
@@ -158,7 +158,7 @@ class StoreThread:
         while (group := self._next_group()) is not None:
             unanswered, problem = self._commit(group)
             del group  # The group may contain large values, and the next one may arrive much later.
-            if not unanswered:
+            if problem is None:
                 pause_s = _FIRST_PAUSE_S
                 continue
             self._requeue(unanswered, problem)
@@ -184,7 +184,7 @@ class StoreThread:
                     self._store = self._store or self._open_store()
                     self._call(partial(each.reply, _answers(self._store, [each])[0]))
                 except Exception as problem:  # As in `_commit`.
-                    self._call(partial(self._refuse, [each], str(problem)))
+                    self._call(partial(self._refuse, [each], StoreUnavailable(str(problem))))
 
     def _next_group(self) -> list[_Submission] | None:
         with self._has_work:
@@ -201,7 +201,7 @@ class StoreThread:
             count += len(self._in_flight[-1].requests)
         return self._in_flight
 
-    def _commit(self, group: list[_Submission]) -> tuple[list[_Submission], str]:
+    def _commit(self, group: list[_Submission]) -> tuple[list[_Submission], StoreUnavailable | None]:
         """Perform a group of requests. Returns the ones without an answer, and the reason."""
         self._is_full = False
         try:
@@ -220,22 +220,24 @@ class StoreThread:
                 self._last_refusal = str(problem)
                 log_problem(f"a request to the store was given up: {problem}")
             answers = [[Refused(str(problem))] * len(group[0].requests)]
+        except NoPrimary as problem:  # The errors are copied, because their tracebacks hold the requests.
+            return group, NoPrimary(str(problem))
         except MeshflowError as problem:
             self._is_full = isinstance(problem, StoreFull)
-            return group, str(problem)
+            return group, StoreUnavailable(str(problem))
         except Exception as problem:  # Any error: without this thread, the node would wait forever.
-            return group, f"{type(problem).__name__}: {problem}"
+            return group, StoreUnavailable(f"{type(problem).__name__}: {problem}")
         self._call(partial(self._answer, group, answers))
-        return [], ""
+        return [], None
 
-    def _commit_each(self, group: list[_Submission]) -> tuple[list[_Submission], str]:
+    def _commit_each(self, group: list[_Submission]) -> tuple[list[_Submission], StoreUnavailable | None]:
         for index, submission in enumerate(group):
-            unanswered, problem = self._commit([submission])
-            if unanswered:
+            _, problem = self._commit([submission])
+            if problem is not None:
                 return group[index:], problem
-        return [], ""
+        return [], None
 
-    def _requeue(self, group: list[_Submission], problem: str) -> None:
+    def _requeue(self, group: list[_Submission], problem: StoreUnavailable) -> None:
         def stays(submission: _Submission) -> bool:
             return submission.refuse is None or (self._is_full and submission.may_overtake)
 
@@ -290,8 +292,8 @@ class StoreThread:
         for submission, own_answers in zip(group, answers, strict=True):
             submission.reply(own_answers)
 
-    def _refuse(self, group: list[_Submission], problem: str) -> None:
-        self._on_state(problem)
+    def _refuse(self, group: list[_Submission], problem: StoreUnavailable) -> None:
+        self._on_state(str(problem))
         for submission in group:
             if submission.refuse is not None:
                 submission.refuse(problem)

@@ -87,6 +87,10 @@ def find_node(reference: str, members: Sequence[Member]) -> Member:
     if found:
         listed = ", ".join(f"{member.id} ({member.name})" for member in found[:_MAX_LISTED])
         raise Ambiguous(f"{len(found)} nodes fit {reference!r}: {listed}; give the id")
+    raise NotFound(f"there is no node {reference!r}", suggest_node(reference, members) or "list them: meshflow nodes")
+
+
+def suggest_node(reference: str, members: Sequence[Member]) -> str:
+    """A hint at the member with a similar name; empty if there is none."""
     close = difflib.get_close_matches(reference, [member.name for member in members], 1)
-    hint = f"did you mean {close[0]!r}?" if close else "list them: meshflow nodes"
-    raise NotFound(f"there is no node {reference!r}", hint)
+    return f"did you mean {close[0]!r}?" if close else ""

@@ -20,10 +20,11 @@ from meshflow.protocol.client_messages import (
 from meshflow.protocol.folders import AskFolder, FolderAnswer
 from meshflow.protocol.member import Member, Status
 from meshflow.protocol.messages import Message, RunOpen
+from meshflow.protocol.outcome_adapter import ANSWERS_TOO_LARGE
 from meshflow.session.connection.mesh import Mesh
 from meshflow.store.base import Store
 from meshflow.store.memory import MemoryStore
-from meshflow.store.remote import ANSWERS_TOO_LARGE, TooLargeForMesh
+from meshflow.store.remote import TooLargeForMesh
 from meshflow.version import BUILD
 from tests.client.run_stories import OWNER, WORKER
 

@@ -5,7 +5,16 @@ import math
 import pytest
 
 from meshflow.ids import NodeId, RunId
-from meshflow.protocol.client_messages import AskStatus, Draining, NodeStatus, StoreAnswers, StoreAsk, Watch, Watched
+from meshflow.protocol.client_messages import (
+    AskStatus,
+    Draining,
+    NodeStatus,
+    StoreAnswers,
+    StoreAsk,
+    StoreFailure,
+    Watch,
+    Watched,
+)
 from meshflow.protocol.effects import Ask, Kill, NotifyStopping, SendTo
 from meshflow.protocol.events import JobRequeued, MemberDied, MemberJoined, MemberLeft, MemberUpdated, RunFinished
 from meshflow.protocol.member import Member, Status
@@ -345,7 +354,10 @@ def test_client_store_request_returns_answers_or_store_error() -> None:
     noding.handle(CLIENT, StoreAsk(8, (LoadRun(WF),)))
     ask = noding.asks[-1]
     noding.do(noding.node.refused(ask.token, "disk full", 0.0))
-    assert noding.pop_sent(CLIENT) == [StoreAnswers(7, (None, False)), StoreAnswers(8, (), "disk full")]
+    assert noding.pop_sent(CLIENT) == [
+        StoreAnswers(7, (None, False)),
+        StoreAnswers(8, (), "disk full", StoreFailure.OTHER),
+    ]
     assert not noding.node.is_for_client(ask.token)
     assert noding.node.refused(ask.token, "disk full", 0.0) == []
     assert noding.node.answered(ask.token, [None], 0.0) == []

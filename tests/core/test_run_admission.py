@@ -7,7 +7,7 @@ import pytest
 
 from meshflow.core.owner.admission import admit
 from meshflow.ids import NodeId, RunId
-from meshflow.protocol.client_messages import StoreAnswers, StoreAsk
+from meshflow.protocol.client_messages import StoreAnswers, StoreAsk, StoreFailure
 from meshflow.protocol.messages import RunOpen
 from meshflow.protocol.records import Batch, Claimed, DagStarted, RunEnded, State, Stop
 from meshflow.protocol.requests import Append, CreateRun, LoadRun, ReadLog, Request, SetFields
@@ -79,10 +79,10 @@ def test_store_error_on_submit_is_returned_to_client_and_run_does_not_start() ->
     (ask,) = noding.asks
     assert noding.node.is_for_client(ask.token)
 
-    noding.do(noding.node.refused(ask.token, "the disk is full", 0.0))
+    noding.do(noding.node.refused(ask.token, "not primary", 0.0, StoreFailure.NO_PRIMARY))
     noding.asks.clear()
 
-    assert noding.pop_sent(CLIENT) == [StoreAnswers(7, (), "the disk is full")]
+    assert noding.pop_sent(CLIENT) == [StoreAnswers(7, (), "not primary", StoreFailure.NO_PRIMARY)]
     assert noding.node.status.owned == ()
     noding.handle(CLIENT, StoreAsk(8, (created(noding),)))
     noding.settle()

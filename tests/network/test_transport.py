@@ -14,9 +14,9 @@ from meshflow.network.connections import SWEEPS
 from meshflow.network.limits import TransportSettings
 from meshflow.network.problems import CannotBind, MessageTooLarge, OutOfSockets, PortInUse
 from meshflow.network.transport import Transport
-from meshflow.protocol.client_messages import AskStatus, Draining, StoreAnswers
+from meshflow.protocol.client_messages import AskStatus, Draining, StoreAnswers, StoreFailure
 from meshflow.protocol.messages import Message, Probe, ProbeAck, SignalAnswer
-from meshflow.store.remote import ANSWERS_TOO_LARGE
+from meshflow.protocol.outcome_adapter import ANSWERS_TOO_LARGE
 from meshflow.testing.lab.nodes import free_port
 from tests.network.loopback import KEY, LAST_WORDS, LOOPBACK, SETTINGS, Loopback, descriptor_count, node_id, number_of
 from tests.patience import PATIENCE_S
@@ -293,7 +293,7 @@ def test_client_that_does_not_read_loses_messages_and_blocks_no_others(loopback:
 def test_oversized_store_answers_are_replaced_by_error_answer(loopback: Loopback) -> None:
     one, two = loopback.pair(TransportSettings(max_message_bytes=1000, linger_s=0.1))
     assert one.send(two.me, StoreAnswers(5, (b"x" * 2000,)))
-    assert loopback.expect(two) == [StoreAnswers(5, (), ANSWERS_TOO_LARGE)]
+    assert loopback.expect(two) == [StoreAnswers(5, (), ANSWERS_TOO_LARGE, StoreFailure.TOO_LARGE)]
 
 
 def test_a_port_in_use_is_refused_with_its_address(loopback: Loopback) -> None:

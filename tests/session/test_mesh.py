@@ -11,10 +11,11 @@ from meshflow.ids import NodeId, RunId
 from meshflow.network.problems import ConnectionLost, WrongKey
 from meshflow.protocol.client_messages import AskStatus, StoreAsk, Watch, Watched
 from meshflow.protocol.member import Status
+from meshflow.protocol.outcome_adapter import NO_PRIMARY
 from meshflow.protocol.requests import GetBlob, ListRuns, LoadRun, RegisterNode
 from meshflow.session.connection.mesh import Mesh, NoMesh
 from meshflow.session.runs.data import save_data
-from meshflow.store.base import ELECTION_S, NO_PRIMARY
+from meshflow.store.base import ELECTION_S
 from tests.client.fake_mesh import TIMEOUT_S, FakeMesh, FakeNode
 from tests.client.run_stories import OWNER, RECORD, RUN, creation
 

@@ -3,9 +3,9 @@
 import math
 
 from meshflow.ids import RunId
+from meshflow.protocol.outcome_adapter import ANSWERS_TOO_LARGE
 from meshflow.protocol.requests import GetBlob, LoadRun, PutBlob
 from meshflow.session.connection.store_requests import ANSWER_S
-from meshflow.store.remote import ANSWERS_TOO_LARGE
 from tests.client.asked_store import ALICE, BOB, AskedStore, member
 
 RUN = RunId("0" * 24)

@@ -8,8 +8,9 @@ import pytest
 from pymongo.database import Database
 
 from meshflow.errors import StoreError, StoreUnavailable
+from meshflow.protocol.outcome_adapter import NO_PRIMARY
 from meshflow.protocol.requests import LoadRun
-from meshflow.store.base import NO_PRIMARY
+from meshflow.store.base import NoPrimary
 from meshflow.store.datastore import DataStore
 from meshflow.store.mongo import Fence, MongoStore
 from tests.store.contract_base import OTHER, RUN, ask, create, handles, load
@@ -98,7 +99,7 @@ def test_a_batch_is_not_answered_after_an_election_that_the_driver_has_not_notic
 ) -> None:
     store = open_store()
     before_commit(store, lambda: setattr(mongod.databases, "term", mongod.databases.term + 1), monkeypatch)
-    with pytest.raises(StoreUnavailable, match=f"primary has changed.*{NO_PRIMARY}"):
+    with pytest.raises(NoPrimary, match=f"primary has changed.*{NO_PRIMARY}"):
         ask(store, create())
 
 

@@ -9,9 +9,11 @@ import pytest
 
 from meshflow.errors import StoreUnavailable
 from meshflow.ids import RunId
-from meshflow.protocol.client_messages import StoreAnswers, StoreAsk
+from meshflow.protocol.client_messages import StoreAnswers, StoreAsk, StoreFailure
+from meshflow.protocol.outcome_adapter import ANSWERS_TOO_LARGE, NO_PRIMARY
 from meshflow.protocol.requests import GetBlob, LoadRun, PutBlob, Refused, Request, SetFields
-from meshflow.store.remote import ANSWERS_TOO_LARGE, AskTooLarge, RemoteStore, TooLargeForMesh
+from meshflow.store.base import NoPrimary
+from meshflow.store.remote import AskTooLarge, RemoteStore, TooLargeForMesh
 
 _RUN = RunId("5f" * 12)
 
@@ -194,3 +196,22 @@ def test_requests_before_oversized_one_are_performed() -> None:
     with pytest.raises(TooLargeForMesh):
         Nodes(a=node).store("a").perform([*loads(1, 2), PutBlob(_RUN, "key", b"x"), *loads(3)])
     assert done == loads(1, 2)
+
+
+@pytest.mark.parametrize(
+    ("error", "failure", "expected"),
+    [
+        ("in other words", StoreFailure.NO_PRIMARY, NoPrimary),
+        ("in other words", StoreFailure.TOO_LARGE, TooLargeForMesh),
+        (f"the store /{NO_PRIMARY} has gone", StoreFailure.OTHER, StoreUnavailable),
+        ("not primary; its replica set may be electing a primary", None, NoPrimary),
+        ("the answers are larger than a message may be", None, TooLargeForMesh),
+    ],
+)
+def test_the_text_of_a_failure_counts_only_from_older_nodes(
+    error: str, failure: StoreFailure | None, expected: type[Exception]
+) -> None:
+    nodes = Nodes(a=lambda ask: StoreAnswers(ask.number, (), error, failure), b=failing)
+    with pytest.raises(expected) as raised:
+        nodes.store("a", "b").perform(loads(1))
+    assert raised.type is expected

@@ -11,6 +11,7 @@ from meshflow.ids import NodeId, RunId
 from meshflow.protocol.records import Batch, Claimed
 from meshflow.protocol.requests import Answer, Append, GetBlob, LoadRun, PutBlob, Refused, RegisterNode, Request
 from meshflow.store import store_thread as module
+from meshflow.store.base import NoPrimary
 from meshflow.store.remote import TooLargeForMesh
 from meshflow.store.store_thread import StoreThread
 from tests.patience import PATIENCE_S
@@ -63,8 +64,8 @@ class Asked:
     def ask(self, *names: str, refusable: bool = False) -> None:
         """Ask for these in one ask, known by the first name."""
 
-        def refuse(reason: str) -> None:
-            self.note(names[0], f"refused: {reason}")
+        def refuse(reason: StoreUnavailable) -> None:
+            self.note(names[0], f"{type(reason).__name__}: {reason}")
 
         self.storage.ask(
             [load(name) for name in names],
@@ -166,9 +167,10 @@ def test_failed_store_open_is_retried() -> None:
     assert asyncio.run(play()) == ["a"]
 
 
-def test_store_outage_fails_client_requests_and_retries_internal_ones() -> None:
+@pytest.mark.parametrize("error", [StoreUnavailable, NoPrimary])
+def test_store_outage_fails_client_requests_and_retries_internal_ones(error: type[StoreUnavailable]) -> None:
     async def play() -> Asked:
-        asked = Asked(once(StoreUnavailable("away")))
+        asked = Asked(once(error("away")))
         await asked.occupy("first")
         asked.ask("client", refusable=True)
         asked.ask("core")
@@ -176,7 +178,7 @@ def test_store_outage_fails_client_requests_and_retries_internal_ones() -> None:
         return asked
 
     assert sorted(asyncio.run(play()).answers) == [
-        ("client", "refused: away"),
+        ("client", f"{error.__name__}: away"),
         ("core", ["core"]),
         ("first", ["first"]),
     ]

@@ -23,7 +23,7 @@ from meshflow.cli.output import print_json
 from meshflow.client.documents import Document, document, listing
 from meshflow.protocol.member import Member, Status, upgrade_steps
 from meshflow.protocol.records import RunRecord, Stop
-from meshflow.views.references import NotFound, find_node
+from meshflow.views.references import NotFound, find_node, suggest_node
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
@@ -88,10 +88,10 @@ def _runs_or_node(client: "Client", reference: str) -> Sequence[RunRecord | Memb
     except NotFound as no_run:
         try:
             return [find_node(reference, members)]
-        except NotFound as no_node:
+        except NotFound:
             if lost := _lost_nodes(client, reference):
                 return lost
-            hint = no_node.hint if "did you mean" in no_node.hint else no_run.hint
+            hint = suggest_node(reference, members) or no_run.hint
             raise NotFound(f"{no_run}; and no node has this name", hint) from None
 
 

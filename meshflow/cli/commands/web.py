@@ -1,5 +1,6 @@
 """`meshflow web`: the page of the mesh."""
 
+import errno
 import logging
 import re
 import secrets
@@ -156,5 +157,6 @@ def _listen(host: str, port: int) -> socket.socket:
         return socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET)
     except (OSError, UnicodeError) as problem:
         why = getattr(problem, "strerror", None) or problem
-        remedy = "choose a --port" if "in use" in str(why) or "denied" in str(why) else "give its address as --bind"
+        is_of_port = isinstance(problem, OSError) and problem.errno in (errno.EADDRINUSE, errno.EACCES)
+        remedy = "choose a --port" if is_of_port else "give its address as --bind"
         raise UsageError(f"the dashboard cannot be served at {host}:{port}: {why}; {remedy}") from None

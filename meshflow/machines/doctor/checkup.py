@@ -291,6 +291,7 @@ class Checkup:
     def _start_on(self, host: str, site: Site) -> bool:
         """Start the inspector of a host. False: a member runs there, which is checked instead."""
         mesh, remedy = self._settings.mesh.name, f"make `ssh {host}` work"
+        code = "ssh_fails"
         try:
             modules = (installer, environment, user_service, node_process, relay)
             session = SshSession(host, modules, (self._python, sys.executable))
@@ -298,6 +299,7 @@ class Checkup:
             if nodes := {entry["id"] for entry in session.call(remote_host.nodes, mesh)} & self._members.keys():
                 self._named |= nodes
                 return False
+            code = "no_meshflow"
             remedy = f"meshflow up {host} --install, or name its Python with --python"
             found = find_environment(session, mesh, self._python)
             site.version, site.unchecked = found["meshflow"], f"MeshFlow {found['meshflow']} cannot check its host"
@@ -305,7 +307,6 @@ class Checkup:
                 session.call(relay.start, [found["python"], "-P", "-c", inspectors.START])
                 self._exchanges[site.id], site.unchecked = lambda line: session.call(relay.exchange, line, _PREFIX), ""
         except SshError as problem:
-            code = "ssh_fails" if remedy.startswith("make") else "no_meshflow"
             self._found.append(Finding(code, str(problem).partition("; name another")[0], remedy))
             site.unchecked = "see the finding"
         return True

@@ -36,7 +36,7 @@ from meshflow.protocol.member import Destination, Member, Status, upgrade_steps
 from meshflow.protocol.messages import Message
 from meshflow.protocol.records import Value
 from meshflow.protocol.requests import Answer, ListNodes, RegisterNode, Request
-from meshflow.store.base import NO_PRIMARY, Store, through_election
+from meshflow.store.base import NoPrimary, Store, through_election
 from meshflow.store.remote import AskTooLarge, RemoteStore
 from meshflow.views.nodes import NodeReport, lost_members, node_reports
 from meshflow.views.replicas import missing_majority
@@ -335,8 +335,8 @@ class Mesh:
     def _perform_once(self, requests: Sequence[Request]) -> list[Answer]:
         try:
             return self._store.perform(requests)
-        except StoreUnavailable as problem:
-            status = self._request_status() if NO_PRIMARY in str(problem) and self._link is not None else None
+        except NoPrimary as problem:
+            status = self._request_status() if self._link is not None else None
             if status is not None and (reason := missing_majority(status)):
                 raise StoreUnavailable(reason) from problem
             raise

@@ -14,12 +14,12 @@ from itertools import count
 from zlib import crc32
 
 from meshflow.ids import NodeId
-from meshflow.protocol.client_messages import StoreAnswers, StoreAsk
+from meshflow.protocol.client_messages import StoreAnswers, StoreAsk, StoreFailure
 from meshflow.protocol.effects import Send
 from meshflow.protocol.member import Member
+from meshflow.protocol.outcome_adapter import read_store_failure
 from meshflow.protocol.requests import Answer, ReadOutput, Request
 from meshflow.protocol.structs import Struct
-from meshflow.store.remote import ANSWERS_TOO_LARGE
 
 ANSWER_S = 10.0
 """The maximum time for an answer, in seconds. A busy host needs less."""
@@ -87,9 +87,9 @@ class StoreRequests:
             return
         if not message.error and len(message.answers) == len(entry.requests):
             entry.reply(message.answers, now)
-        elif message.error == ANSWERS_TOO_LARGE and len(entry.requests) > 1:
+        elif read_store_failure(message) is StoreFailure.TOO_LARGE and len(entry.requests) > 1:
             self._split(entry, now)
-        elif message.error == ANSWERS_TOO_LARGE and isinstance(entry.requests[0], ReadOutput):
+        elif read_store_failure(message) is StoreFailure.TOO_LARGE and isinstance(entry.requests[0], ReadOutput):
             entry.reply([()], now)  # The output does not fit into a message. The pushed output must be enough.
         else:
             self._rotate()

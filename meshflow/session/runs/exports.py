@@ -41,6 +41,10 @@ def format_of(name: str | Path) -> str:
     return _ALIASES.get(suffix, suffix)
 
 
+class FormatMismatch(UsageError):
+    """A value cannot be written in the chosen format."""
+
+
 def save(value: Any, path: Path) -> None:
     """Write the value to a file, in the format of its name.
 
@@ -94,7 +98,7 @@ def export(value: Any, form: str, file: BinaryIO) -> None:
         except OSError:
             raise
         except Exception as problem:  # Each library refuses values in its own way.
-            raise UsageError(f"this {type(value).__name__} cannot be written as .{form}: {problem}") from None
+            raise FormatMismatch(f"this {type(value).__name__} cannot be written as .{form}: {problem}") from None
 
 
 def copy_file(source: FileRef, file: BinaryIO) -> None:

@@ -9,7 +9,7 @@ from meshflow.models.task_data import returned_by
 from meshflow.packing.datasets import load_data
 from meshflow.rare_collection import rarely_collected
 from meshflow.session.runs.durable import has_calls, read_calls
-from meshflow.session.runs.exports import as_array
+from meshflow.session.runs.exports import FormatMismatch, as_array
 from meshflow.session.runs.results import result_readers, save_requester, unreadable
 from meshflow.views.references import Ambiguous, NotFound
 from meshflow.views.rows import Row, flat, for_people, rows_of, with_problem
@@ -103,7 +103,7 @@ def in_format(rows: Sequence[Row], form: str) -> Any:
     try:
         arrays = {name: _filled(cells) for name, cells in columns.items()}
     except (ValueError, ImportError) as problem:
-        raise UsageError(f"these rows cannot be written as .{form}: {problem}; .pkl holds any value") from None
+        raise FormatMismatch(f"these rows cannot be written as .{form}: {problem}; .pkl holds any value") from None
     if form == "npz":
         return arrays
     fields = [(name, each.dtype, each.shape[1:]) for name, each in arrays.items()]
