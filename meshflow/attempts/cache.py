@@ -5,7 +5,7 @@ from contextlib import suppress
 
 from meshflow.attempts.attempt import AttemptEnd, TaskAttempt
 from meshflow.attempts.pipeline import with_temporary
-from meshflow.attempts.reuse import INPUT_FILES, Candidate, Source, input_files
+from meshflow.attempts.reuse import INPUT_FILES, Apply, Candidate, Source, input_files
 from meshflow.attempts.run_client import CACHE, RunClient
 from meshflow.core.caller.caller_settings import MARGIN_BYTES
 from meshflow.dependencies.check import View
@@ -58,7 +58,7 @@ class CacheEntry:
         whole = dependencies.decode(cached.dependencies).dependencies
         recorded = [each for each in whole if each.kind not in INPUT_FILES]
 
-        def load() -> AttemptEnd | None:
+        def load() -> Apply | None:
             value = cached.value.inline if head is None else perform_steps(self._client.cache, read_parts(CACHE, head))
             if value is None:
                 return None
@@ -128,9 +128,15 @@ def may_be_kept(
     )
 
 
-def adapted(attempt: TaskAttempt, data: MultiTaskData, ended: AttemptEnd) -> AttemptEnd:
+def adapted(attempt: TaskAttempt, data: MultiTaskData, ended: AttemptEnd) -> Apply:
     """An earlier end, for this data. A step passes on what it does not name."""
     task = attempt.task
-    if isinstance(task, Step) and task.has_declared_inputs_only:
-        ended = replace(ended, value=dump_data(task.from_cached_result(data, load_data(ended.value))))
-    return with_temporary(attempt, ended)
+    if not isinstance(task, Step) or not task.has_declared_inputs_only:
+        return lambda: with_temporary(attempt, ended)
+    result = load_data(ended.value)
+
+    def apply() -> AttemptEnd:
+        value = dump_data(task.from_cached_result(data, result))
+        return with_temporary(attempt, replace(ended, value=value))
+
+    return apply

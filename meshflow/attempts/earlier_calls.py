@@ -1,7 +1,7 @@
 """A source of earlier results: what a retry offers to a called task (`core/retry/call_offers.py`)."""
 
 from meshflow.attempts.attempt import AttemptEnd, TaskAttempt
-from meshflow.attempts.reuse import Candidate
+from meshflow.attempts.reuse import Apply, Candidate
 from meshflow.attempts.run_client import RunClient
 from meshflow.dependencies.check import View, trusted
 from meshflow.models.task_data import MultiTaskData
@@ -47,9 +47,11 @@ class Offer:
         end = self._earlier.end
         outcome = read_outcome(end)
 
-        def load() -> AttemptEnd | None:
+        def load() -> Apply | None:
             value = _content(end.value)
-            return None if value is None else AttemptEnd(end.state, outcome, value, None, dependencies=end.dependencies)
+            if value is None:
+                return None
+            return lambda: AttemptEnd(end.state, outcome, value, None, dependencies=end.dependencies)
 
         return Candidate(
             dependencies=dependencies.decode(end.dependencies).dependencies,

@@ -2,7 +2,7 @@
 
 from meshflow.attempts.attempt import AttemptEnd, TaskAttempt
 from meshflow.attempts.cache import adapted
-from meshflow.attempts.reuse import Candidate
+from meshflow.attempts.reuse import Apply, Candidate
 from meshflow.attempts.run_client import RunClient
 from meshflow.dependencies.check import View
 from meshflow.fingerprints.digest import digest_of
@@ -28,7 +28,7 @@ def row_candidate(attempt: TaskAttempt, client: RunClient, data: MultiTaskData, 
         return None
     end = wire.decode(TaskEnded, found)
 
-    def load() -> AttemptEnd | None:
+    def load() -> Apply | None:
         stored = client.ask(GetBlob(attempt.run, end.value.blob)) if end.value.blob else end.value.inline
         if not isinstance(stored, bytes):
             return None

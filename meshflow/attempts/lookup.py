@@ -2,7 +2,8 @@
 
 Invariants:
 1. Nothing is restored before `validate` has accepted it.
-2. If a source fails in any way, the task runs as if the source had no result.
+2. If a result cannot be found or loaded, the task runs as if there were none.
+3. An error while a result is applied fails the attempt, because the task's data may have changed.
 """
 
 import os
@@ -12,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from meshflow.attempts import cache
 from meshflow.attempts.attempt import AttemptEnd, TaskAttempt
-from meshflow.attempts.reuse import WRITES, Candidate, Conditions, Miss, Reason, Source, validate
+from meshflow.attempts.reuse import WRITES, Apply, Candidate, Conditions, Hit, Miss, Reason, Source, validate
 from meshflow.attempts.run_client import RunClient
 from meshflow.dependencies.check import own_view
 from meshflow.dependencies.observer import observer
@@ -23,12 +24,18 @@ from meshflow.protocol import dependencies
 from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.protocol.jobs import InstanceJob
 from meshflow.protocol.requests import Answer, ExtendField, GetField, Request, SetFields
-from meshflow.protocol.structs import replace
+from meshflow.protocol.structs import Struct, replace
 from meshflow.tasks.step import Step
 from meshflow.volumes import run_folders
 
 if TYPE_CHECKING:
     from meshflow.attempts.receipts import ReceiptEntry
+
+
+class _Loaded(Struct):
+    hit: Hit
+    apply: Apply
+    dependencies: Sequence[Dependency]
 
 
 class Lookup:
@@ -46,7 +53,7 @@ class Lookup:
         """The end of the task if it need not run, or must not.
 
         Raises:
-            MeshflowError: only some writes of an earlier result could be repeated.
+            MeshflowError, OSError: a result could not be applied.
         """
         attempt = self._attempt
         found = None if attempt.job.directives.must_run else self._find_in_retried_run(data)
@@ -92,15 +99,15 @@ class Lookup:
     def _reuse(self, source: Source, data: MultiTaskData) -> AttemptEnd | None:
         now = conditions_of(self._attempt, self._client.ask)
         try:
-            found = _restored(source(data, now.view), now)
+            found = _load_if_valid(source(data, now.view), now)
         except Exception:  # A user's __reduce__ may raise anything, and so may a damaged record.
             found = Miss(Reason.UNAVAILABLE)
         if isinstance(found, Miss):
             self.misses.append(found)
             return None
-        ended, recorded = found
-        self._repeat_writes(recorded)
-        return ended
+        ended = found.apply()
+        self._repeat_writes(found.dependencies)
+        return replace(ended, outcome=ended.outcome.with_notes(found.hit.notes))
 
     def _repeat_writes(self, recorded: Sequence[Dependency]) -> None:
         """The data store of a retry lacks what was written below a caller that runs again."""
@@ -130,19 +137,15 @@ def conditions_of(attempt: TaskAttempt, ask: Callable[[Request], Answer]) -> Con
     return Conditions(view, None if directives.is_unbuilt else observer.versions, directives.needs_same_versions)
 
 
-def _restored(candidate: Candidate | None, now: Conditions) -> tuple[AttemptEnd, Sequence[Dependency]] | Miss:
-    """The end and the dependencies of a result that holds, after its files were put back."""
+def _load_if_valid(candidate: Candidate | None, now: Conditions) -> _Loaded | Miss:
+    """A result that holds, after its files were put back."""
     if candidate is None:
         return Miss(Reason.NO_RESULT)
     verdict = validate(candidate, now)
     if isinstance(verdict, Miss):
         return verdict
-    ended = candidate.load() if _restore_files(candidate.dependencies) else None
-    if ended is None:
-        return Miss(Reason.UNAVAILABLE)
-    if verdict.other_versions:
-        ended = replace(ended, outcome=ended.outcome.with_notes(verdict.notes))
-    return ended, candidate.dependencies
+    apply = candidate.load() if _restore_files(candidate.dependencies) else None
+    return Miss(Reason.UNAVAILABLE) if apply is None else _Loaded(verdict, apply, candidate.dependencies)
 
 
 def _restore_files(recorded: Sequence[Dependency]) -> bool:

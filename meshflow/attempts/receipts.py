@@ -8,7 +8,7 @@ from functools import cached_property, partial
 
 from meshflow.attempts.attempt import AttemptEnd, TaskAttempt
 from meshflow.attempts.cache import CacheEntry, may_be_kept
-from meshflow.attempts.reuse import Candidate, Source, input_files
+from meshflow.attempts.reuse import Apply, Candidate, Source, input_files
 from meshflow.attempts.run_client import RunClient
 from meshflow.dependencies.check import View
 from meshflow.dependencies.observer import observer
@@ -79,12 +79,16 @@ class ReceiptEntry:
         assert receipt is not None
         reads = [each for each in observer.events if each.kind is Kind.GET]
 
-        def load(found: FoundReceipt) -> AttemptEnd | None:
+        def load(found: FoundReceipt) -> Apply | None:
             self._lacks_value = found.result is None
             with observer.paused():
                 if self._lacks_value or not receipt.use(found):
                     return None
-                self._tell_edits(receipt)
+            self._tell_edits(receipt)
+            return partial(apply, found)
+
+        def apply(found: FoundReceipt) -> AttemptEnd:
+            with observer.paused():
                 return cached_end(self._step, data, receipt, found, [*self._inputs, *reads])
 
         with observer.paused():
@@ -117,7 +121,7 @@ def receipt_of(attempt: TaskAttempt, data: MultiTaskData, access: Access) -> Ste
 
 
 def candidate_of(
-    receipt: StepReceipt, found: FoundReceipt, view: View, load: Callable[[], AttemptEnd | None] = lambda: None
+    receipt: StepReceipt, found: FoundReceipt, view: View, load: Callable[[], Apply | None] = lambda: None
 ) -> Candidate:
     """A receipt in the form for `validate`."""
     used: list[Dependency] = []

@@ -62,14 +62,18 @@ class Key(Protocol):
         """What differs in another key of this class, for people; empty: nothing."""
 
 
+Apply = Callable[[], AttemptEnd]
+"""Makes the end of a task from a loaded result. This may change the task's data, so it cannot run afterwards."""
+
+
 class Candidate(Struct, kw_only=True):
     """An earlier result that may hold."""
 
     dependencies: Sequence[Dependency]
     view: View
     """How the dependencies are looked at."""
-    load: Callable[[], AttemptEnd | None]
-    """The end of the task with this result; None: it is gone. This may change the task's data."""
+    load: Callable[[], Apply | None]
+    """Fetches the result; None: it is gone."""
     keys: tuple[Key, Key] | None = None
     """Its key, and that of the task. None: it was found by the task's key."""
     damage: str = ""

@@ -95,7 +95,7 @@ def spec_of(client: Session, run: RunRecord) -> WorkflowSpec | None:
         return None  # The retry will report the error.
 
 
-def revision_of(
+def _revision(
     client: Session,
     old: RunRecord,
     submission: Submission,
@@ -146,7 +146,7 @@ class Reloader:
         """
         spec = self._old_spec = spec_of(self._client, self._old)
         if spec and spec.dags == (DAG_NAME,) and not changes and has_calls(RunHandle(self._client, self._old).view()):
-            return self._revision_of_calls(spec)
+            return self.__revision_calls(spec)
         submitted = self._submitted()
         with fetched_by(fetcher(self._client, self._old.run)):
             sources = spec.argument_sources if spec and reads_files else ()
@@ -166,7 +166,7 @@ class Reloader:
         warning = copy_warning(self._client.mesh, spec, self._old.user) if spec and not is_dry else ""
         if warning:
             self.doubts += (warning,)
-        return revision_of(self._client, self._old, submission, self._new, arguments.changed)
+        return _revision(self._client, self._old, submission, self._new, arguments.changed)
 
     def _schedule_variables(self) -> Mapping[str, str]:
         """The variables that a schedule has saved for its script, if the run is a scheduled run or a retry of one."""
@@ -185,14 +185,14 @@ class Reloader:
                     return task.shell_variables
         return {}
 
-    def _revision_of_calls(self, spec: WorkflowSpec) -> Revision:
+    def __revision_calls(self, spec: WorkflowSpec) -> Revision:
         from meshflow.client.edited_calls import with_edited_modules
 
         self.submission = with_edited_modules(self._client, self._old, spec)
         if self.submission is None:
             raise CannotReload("no module of its calls has changed, and their program is not loaded again")
         self.doubts = ("The functions of the program itself, and computed values in modules, are those of the run.",)
-        return replace(revision_of(self._client, self._old, self.submission, self._new, ()), needs_old_data=True)
+        return replace(_revision(self._client, self._old, self.submission, self._new, ()), needs_old_data=True)
 
     def _compare_with_program(self, submission: Submission, changes: Sequence[str]) -> None:
         """Name the values that differ from those of the program that has submitted the old run.

@@ -192,3 +192,16 @@ def test_only_new_rows_run_when_the_list_changes(project, client, mesh, body, ca
         run = mesh.finish(client.submit("flow.py") if cache or run is None else run.retry())
         assert run.result() == [x + 2 for x in numbers]
         assert sum(each.has_executed for each in mesh.ended if each.name.startswith("add")) == 2 * new_count
+
+
+def test_a_task_does_not_run_on_data_that_has_taken_half_a_result(project, client, mesh, site, monkeypatch):
+    def fail(data):
+        raise OSError("no memory file")
+
+    (project / "flow.py").write_text(OVERWRITING)
+    install(site, "1.0")
+    mesh.finish(client.submit("flow.py"))
+    monkeypatch.setattr("meshflow.attempts.cache.dump_data", fail)
+    mesh.finish(client.submit("flow.py"))
+    assert not mesh.ended[-1].has_executed
+    assert "no memory file" in mesh.ended[-1].report.reason
