@@ -28,15 +28,7 @@ from meshflow.protocol.member import HostPath, PoolOffer
 from meshflow.protocol.needs import Needs
 from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import RunRecord, State
-from meshflow.protocol.resources import (
-    CPUS,
-    DURATION,
-    Amounts,
-    amount_text,
-    amounts_of,
-    lacking,
-    size_text,
-)
+from meshflow.protocol.resources import CPUS, DURATION, Amounts, amount_text, amounts_of, lacking, size_text
 from meshflow.protocol.structs import Struct, replace
 from meshflow.protocol.waits import Mismatch, TaskState, Waits
 

@@ -135,7 +135,7 @@ def test_node_death_counts_as_loss_only_for_first_task_of_chain() -> None:
     driven.write()
     driven.owner.liveness.node_gone(ANN)
     assert reported(driven) == [("lost", 0)]
-    assert driven.fold.losses == {0: 1}
+    assert driven.fold.history.losses == {0: 1}
     assert driven.queued() == [0]
 
 

@@ -217,18 +217,18 @@ def test_a_start_after_the_end_changes_nothing() -> None:
 def test_a_failed_attempt_that_is_tried_again_leaves_the_task_queued_and_counts_as_a_failure() -> None:
     run = fold(dag("a b", "a>b"), started(0))
     assert run.apply(ended(0, State.FAILED, retry=True)) == Step()
-    assert (run.states[0], run.failures[0], run.losses[0], run.attempts[0]) == (State.QUEUED, 1, 0, 1)
+    assert (run.states[0], run.history.failures[0], run.history.losses[0], run.attempts[0]) == (State.QUEUED, 1, 0, 1)
     assert run.ready() == (0,)
 
 
 def test_a_lost_attempt_counts_as_a_loss_and_not_as_a_failure() -> None:
     run = fold(dag("a"), started(0), ended(0, State.LOST, retry=True))
-    assert (run.states[0], run.failures[0], run.losses[0], run.attempts[0]) == (State.QUEUED, 0, 1, 1)
+    assert (run.states[0], run.history.failures[0], run.history.losses[0], run.attempts[0]) == (State.QUEUED, 0, 1, 1)
 
 
 def test_an_attempt_given_back_before_it_started_is_no_failure_and_its_number_is_not_used_again() -> None:
     run = fold(dag("a"), started(0, 3), ended(0, State.QUEUED, attempt=3, retry=True))
-    assert (run.states[0], run.failures[0], run.losses[0], run.attempts[0]) == (State.QUEUED, 0, 0, 3)
+    assert (run.states[0], run.history.failures[0], run.history.losses[0], run.attempts[0]) == (State.QUEUED, 0, 0, 3)
 
 
 def test_the_current_attempt_is_known_with_its_node() -> None:

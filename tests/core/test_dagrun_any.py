@@ -102,7 +102,16 @@ class Live:
 
 
 def state_of(run: DagRun) -> tuple[object, ...]:
-    return (run.states, run.attempts, run.failures, run.losses, run.started_on, run.ends, run.stop, ending(run))
+    return (
+        run.states,
+        run.attempts,
+        run.history.failures,
+        run.history.losses,
+        run.started_on,
+        run.ends,
+        run.stop,
+        ending(run),
+    )
 
 
 @given(dags(), st.randoms(use_true_random=False))

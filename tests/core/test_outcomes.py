@@ -85,7 +85,7 @@ def test_rewording_changes_no_decision_of_the_scheduler(text: str) -> None:
     (behind,) = run.apply(with_outcome(TaskEnded(0, 0, State.STOPPED), Outcome(Cause.LEFT_OUT, text))).ended
     assert read_outcome(behind).cause is Cause.LEFT_OUT
     run.apply(with_outcome(TaskEnded(2, 1, State.LOST, retry=True), Outcome(Cause.INTERRUPTED, text)))
-    assert (run.resumes[2], run.losses[2]) == (1, 0)
+    assert (run.history.resumes[2], run.history.losses[2]) == (1, 0)
 
 
 def test_values_of_a_later_release_are_decodable() -> None:

@@ -30,16 +30,7 @@ from meshflow.protocol.job_adapter import read_needs, write_needs
 from meshflow.protocol.member import Member
 from meshflow.protocol.messages import Want
 from meshflow.protocol.needs import NO_NEEDS, Needs
-from meshflow.protocol.resources import (
-    CPUS,
-    DURATION,
-    MAX_AMOUNT,
-    MEMORY,
-    Amounts,
-    amounts_of,
-    pools_of,
-    total_of,
-)
+from meshflow.protocol.resources import CPUS, DURATION, MAX_AMOUNT, MEMORY, Amounts, amounts_of, pools_of, total_of
 from meshflow.protocol.structs import Struct, field, replace
 
 HOLD_S = 5.0

@@ -132,7 +132,7 @@ class Liveness:
         tasks = [task for task, value in fold.held.items() if value.holder in holders] if holders else ()
         tasks = [task for task in tasks if any(not fold.states[each].is_final for each in fold.consumers(task))]
         rerun = with_lost_inputs(fold, tasks)
-        if rerun and all(self._placement.candidates(task) and not fold.losses[task] for task in rerun):
+        if rerun and all(self._placement.candidates(task) and not fold.history.losses[task] for task in rerun):
             self._scheduler.record(ValuesLost(rerun))
 
     # --- members ---
@@ -144,7 +144,7 @@ class Liveness:
         self.absent.gone(node)
         effects: list[Effect] = []
         for task, attempt in self._active.at(node):
-            if is_repeated := (task, node) in self._fold.lost_on:
+            if is_repeated := (task, node) in self._fold.history.lost_on:
                 self._placement.avoid(task, node)
             is_excused = is_repeated and attempt.epoch < self._log.epoch  # invariant 2
             effects += self._attempts.lose(task, "its node is gone", is_excused=is_excused)

@@ -146,7 +146,7 @@ class ReportHandler:
             if remark := self._placement.faults.earlier_error(self._placement.forget(task)):
                 end = with_outcome(end, read_outcome(end).with_remark(remark))
             return self._attempts.end(end)
-        delay_s = 0.0 if end.needs or end.is_excused else retry_wait_s(spec, self._fold.failures[task] + 1)
+        delay_s = 0.0 if end.needs or end.is_excused else retry_wait_s(spec, self._fold.history.failures[task] + 1)
         return self._attempts.end(end, now + delay_s)
 
     def _declined(self, report: Finished) -> list[Effect]:

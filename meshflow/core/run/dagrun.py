@@ -36,8 +36,11 @@ Source: the behaviour of Lightflow 1.11, except that a failed task fails the run
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from enum import Enum, auto
 from typing import assert_never
 
+from meshflow.core.run.attempt_history import AttemptHistory
+from meshflow.core.run.cleanups import Cleanups
 from meshflow.core.run.counts import Counts
 from meshflow.core.run.failures import Failures
 from meshflow.core.run.needs import RunNeeds
@@ -45,15 +48,13 @@ from meshflow.core.run.notes import merged
 from meshflow.core.run.outcome import caused_by_task, is_more_severe, not_started, run_ended
 from meshflow.core.run.packs import ends_of
 from meshflow.core.run.rows import Rows, whole
-from meshflow.core.run.task_calls import called_dag
+from meshflow.core.run.task_calls import TaskCalls
 from meshflow.core.run.task_graph import TaskGraph
 from meshflow.core.run.temporaries import Temporaries
 from meshflow.ids import NO_NODE, NodeId
-from meshflow.protocol.graph import AFTER_FILES_SLOT, AFTER_SLOT, FILES_SLOT, DagSpec, Tasks, TaskSpec, instance_name
+from meshflow.protocol.graph import AFTER_FILES_SLOT, AFTER_SLOT, FILES_SLOT, DagSpec, Tasks, instance_name
 from meshflow.protocol.inbox import ValueWait
-from meshflow.protocol.job_adapter import read_loans, read_needs
 from meshflow.protocol.jobs import Input
-from meshflow.protocol.needs import Loan
 from meshflow.protocol.noted_adapter import (
     CallDropped,
     CallFound,
@@ -93,6 +94,15 @@ _MAX_CHAINED_PARENTS = 16
 _NOT_SELECTED = with_outcome(TaskEnded(0, 0, State.SKIPPED), Outcome(Cause.NOT_SELECTED, "no parent selected it"))
 
 
+class _Impact(Enum):
+    """What the end of an attempt does to its run."""
+
+    NONE = auto()
+    FAILS = auto()
+    """The run goes on, and fails at its end."""
+    STOPS = auto()
+
+
 class Step(Struct):
     """The consequences of an entry: tasks that became ready, and tasks that were skipped or stopped before they
     started."""
@@ -128,25 +138,20 @@ class DagRun(TaskGraph):
         count, kinds = len(given), given.kinds()
         self._keep_going = keep_going
         has_cleanups = any(shape.always for shape in kinds)
-        self._cleanups = {task: None for task in range(count * has_cleanups) if given.shapes[task].always}
-        """The tasks with `always` that have not ended."""
         self._is_tolerant = keep_going or has_cleanups or any(shape.skip_failed for shape in kinds)
-        super().__init__(spec, given, kinds)
-        self._profiles = {code: profile for profile, codes in spec.other_profiles for code in codes}
+        self.needs = RunNeeds()
+        calls = TaskCalls(self.needs)
+        super().__init__(spec, given, kinds, calls)
+        self.history = AttemptHistory(self.needs, calls)
+        self._cleanups = Cleanups([task for task in range(count * has_cleanups) if given.shapes[task].always], self)
         self.missing = Failures()
         self.temporaries = Temporaries()
         self._retained: dict[int, bool] = {}
         """The tasks of the dag of invariant 13, each with whether all behind it are among them."""
         self.states: list[State] = [State.WAITING] * count
         self.attempts: list[int] = [0] * count
-        """The number of the last attempt that was started; 0: none."""
-        self.failures: Counter[int] = Counter()
-        """The number of attempts that failed and were repeated."""
-        self.losses: Counter[int] = Counter()
-        self.resumes: Counter[int] = Counter()
-        self.lost_on: dict[tuple[int, NodeId], None] = {}
-        """The tasks and nodes of the losses that have counted."""
-        self.needs = RunNeeds()
+        """The number of the last attempt that was started; 0: none. Not even the number of a returned attempt is used
+        again, because late reports about it must not be taken for reports about another."""
         self.value_waits: dict[int, ValueWait] = {}
         self.started_on: dict[int, tuple[int, int, NodeId]] = {}
         """`{task: (attempt, epoch, node)}` of running attempts, according to the log."""
@@ -180,10 +185,6 @@ class DagRun(TaskGraph):
         self._dependents: Counter[int] = Counter()
         """`{task: the number of children with values that may have to be created again}`."""
 
-    def profile_of(self, task: TaskSpec) -> bytes:
-        """What a task needs of its process."""
-        return self._profiles.get(task.payload, self.spec.profile)
-
     @property
     def total_count(self) -> int:
         """The number of tasks, including instances."""
@@ -202,31 +203,22 @@ class DagRun(TaskGraph):
         if self._limits and self.ended is None:
             from meshflow.core.run.exclusions import exclusion_notes  # Few runs need it.
 
-            self._notes = merged(self._notes, exclusion_notes(self, self._limits))
+            self._notes = merged(self._notes, exclusion_notes(self, self.states, self.attempts, self._limits))
         return run_ended(self.end_state, outcome, self._notes)
 
     def is_halted(self, task: int) -> bool:
         """Whether a stop allows the task no further attempt."""
-        is_cleanup = task in self._cleanups or task in self.calls.cleanups
-        return self.stop is Stop.CANCEL or (self.stop is Stop.STOP and not is_cleanup)
+        return self.stop is Stop.CANCEL or (self.stop is Stop.STOP and task not in self._cleanups)
 
     @property
     def is_cleaning_up(self) -> bool:
         """Whether the run is stopping, and only tasks with `always` are left."""
-        open_count = len(self.states) - self.done_count - len(self.calls.cleanups)
-        return self.stop is Stop.STOP and 0 < len(self._cleanups) == open_count
+        return self.stop is Stop.STOP and self._cleanups.are_due(self.total_count - self.done_count)
 
     def _open_cleanups(self) -> list[int]:
-        left = self._cleanups if self.is_cleaning_up else {}
-        called = self.calls.cleanups if self.stop is Stop.STOP else {}
-        return [
-            *(task for task in left if all(parent not in left for parent, _ in self._parents[task])),
-            *(task for task in called if all(self._has_ended(parent) for parent, _ in self._parents[task])),
-        ]
-
-    def _has_ended(self, task: int) -> bool:
-        """As `is_complete`, in a stopping run, which does not count the ends of instances."""
-        return all(self.states[each].is_final for each in (task, *self.instances(task)))
+        if self.stop is not Stop.STOP:
+            return []
+        return self._cleanups.startable(self, self.states, self.total_count - self.done_count)
 
     def is_open(self, task: int) -> bool:
         """Whether the task may run: its parents are done, it has not ended, and nothing stops the run."""
@@ -258,7 +250,7 @@ class DagRun(TaskGraph):
         """The only child of a task or instance that has not ended, if the child gets the task's value, and is sure to
         run as soon as the task has selected it. None: there is no such child."""
         children = self._children[task]
-        if len(children) != 1 or self._pending_parents[child := children[0]] != 1 or task in self.calls.of_task:
+        if len(children) != 1 or self._pending_parents[child := children[0]] != 1 or task in self._called:
             return None
         parents = self._parents[child]
         slot = self.tasks.names[self._mapped[task]] if task in self._mapped else None
@@ -355,14 +347,10 @@ class DagRun(TaskGraph):
         return NOTHING
 
     def _add_call(self, entry: TaskCalled) -> Step:
-        dag = called_dag(entry, self.total_count, [self.tasks.names[task] for task in entry.arguments.values()])
-        tasks = self.calls.add(entry, dag, self.path_of(entry.caller), self.attempts[entry.caller]).tasks
-        inherited = self.profile_of(self.tasks.shapes[entry.caller])
-        self._profiles.update({code: profile or inherited for code, profile in dag.profiles.items()})
-        self._append(dag)
+        dag = self._append_call(entry, self.attempts[entry.caller])
+        tasks = list(dag.tasks)
         if entry.kept_wait is not None:
             self.value_waits[dag.result] = entry.kept_wait
-        self._borrow(tasks, read_loans(entry.lent))
         self._is_tolerant = True
         self.counts.total += len(tasks)
         self.states += [State.WAITING] * len(tasks)
@@ -381,10 +369,6 @@ class DagRun(TaskGraph):
             [Step(tuple([task for task in tasks if not self._parents[task]])), self._release_all(unblocked)]
         )
 
-    def _borrow(self, tasks: Sequence[int], lent: Sequence[Loan]) -> None:
-        for task in tasks if lent else ():
-            self.needs.borrow(task, self.tasks.shapes[task], lent)
-
     def _start(self, tasks: Sequence[int], attempt: int, epoch: int, node: NodeId) -> None:
         where, states, attempts, running = (attempt, epoch, node), self.states, self.attempts, State.RUNNING
         for task in tasks:
@@ -393,15 +377,8 @@ class DagRun(TaskGraph):
                 if attempts[task] < attempt:
                     attempts[task] = attempt
                 elif task not in self.started_on:
-                    self._undo_loss(task, attempt, node)
+                    self.history.undo_loss(task, attempt, node)
                 self.started_on[task] = where
-
-    def _undo_loss(self, task: int, attempt: int, node: NodeId) -> None:
-        """A node has come back with an attempt that was declared lost."""
-        self.calls.undo_restart(task, attempt)
-        if (task, node) in self.lost_on:
-            del self.lost_on[task, node]
-            self.losses[task] -= 1
 
     def _end(self, entry: TaskEnded) -> Step:
         task = entry.task
@@ -410,7 +387,8 @@ class DagRun(TaskGraph):
         self.attempts[task] = max(self.attempts[task], entry.attempt)
         started = self.started_on.pop(task, None)
         if entry.retry:
-            self._await_retry(entry, started[2] if started else NO_NODE)
+            self.history.note_retry(entry, started[2] if started else NO_NODE)
+            self.states[task] = State.QUEUED
             if self.is_halted(task):  # After a stop during the attempt, no further attempt may start.
                 return self._end_unstarted((task,))
             return NOTHING if entry.links is None else self._await_rows(task)
@@ -420,7 +398,7 @@ class DagRun(TaskGraph):
         outcome = read_outcome(entry) if entry.facts or entry.reason else PLAIN  # Plain tasks make no call.
         if not entry.attempt and outcome.cause is Cause.LEFT_OUT:
             self.missing.left_out[task], self._is_tolerant = None, True
-        is_called = task in self.calls.of_task
+        is_called = task in self._called
         self.counts.end(entry, is_mapped=self.tasks.shapes[task].splits is not None, is_called=is_called)
         if outcome.notes:
             self._notes = merged(self._notes, outcome.notes)
@@ -429,7 +407,7 @@ class DagRun(TaskGraph):
         if entry.rows is not None:
             self._add_instances(task, entry.rows, self._links_of(entry))
             self.needs.add_rows(self.instances(task), self.tasks.shapes[task], entry.needs)
-            self._borrow(self.instances(task), self.calls.of_task[task].lent if is_called else ())
+            self.calls.note_split(task, self.instances(task), self.tasks.shapes)
         elif entry.new_rows is not None:
             self._unneeded += self.rows.renew(self.instances(task), entry.new_rows)
         if rows := entry.rows or entry.new_rows:
@@ -438,15 +416,16 @@ class DagRun(TaskGraph):
         if entry.rows is not None or is_renewed:
             entry = replace(entry, rows=None, new_rows=None, labels="", needs="", links=None, inputs=None)
         self._become_final(entry)
-        if entry.state in _ENDS_RUN and not (is_called and entry.state is State.FAILED):
+        impact = self._impact(entry)
+        if impact is not _Impact.NONE:
             if is_more_severe(entry.state, self.end_state):  # Finding a label takes long in a large map.
                 self.end_state = entry.state
                 self.outcome = caused_by_task(self.tasks.names[task], self._label(task), entry.state, outcome)
-            if not self._tolerates(entry):
+            if impact is _Impact.STOPS:
                 return self._stop(Stop.STOP, self.end_state, self.outcome)
             self.missing.tolerated[task] = None
         elif self.stop is not Stop.NONE:
-            return Step(self.ready()) if self._cleanups or self.calls.cleanups else NOTHING
+            return Step(self.ready()) if self._cleanups else NOTHING
         elif entry.state not in _UNLOCKS and not is_called:
             return NOTHING
         return self._unlock(entry, is_renewed=is_renewed)
@@ -472,23 +451,24 @@ class DagRun(TaskGraph):
 
     def is_first_stop(self, entry: TaskEnded | StopAsked) -> bool:
         """Whether the run is not stopping yet, and would be after this entry."""
-        if self.stop is not Stop.NONE:
-            return False
-        if isinstance(entry, StopAsked):
-            return True
-        is_for_caller = entry.state is State.FAILED and entry.task in self.calls.of_task
-        return entry.state in _ENDS_RUN and not (entry.retry or is_for_caller or self._tolerates(entry))
+        return self.stop is Stop.NONE and (isinstance(entry, StopAsked) or self._impact(entry) is _Impact.STOPS)
 
-    def _tolerates(self, entry: TaskEnded) -> bool:
-        """Whether the run goes on after this failure or abort."""
-        is_skipped = entry.task in self._mapped and self.tasks.shapes[entry.task].skip_failed
-        return entry.state is State.FAILED and self.stop is Stop.NONE and (self._keep_going or is_skipped)
+    def _impact(self, end: TaskEnded) -> _Impact:
+        if end.retry or end.state not in _ENDS_RUN:
+            return _Impact.NONE
+        if end.state is State.ABORTED:
+            return _Impact.STOPS
+        if end.task in self._called:  # invariant 14
+            return _Impact.NONE
+        is_skipped = end.task in self._mapped and self.tasks.shapes[end.task].skip_failed
+        goes_on = self.stop is Stop.NONE and (self._keep_going or is_skipped)
+        return _Impact.FAILS if goes_on else _Impact.STOPS
 
     def _complete_isolated(self, tasks: Sequence[int]) -> bool:
         """Note that these tasks completed, if they have no parents and children, like most tasks of a large dag.
         Returns whether this was possible."""
         ended, states, completed = dict.fromkeys(tasks), self.states, State.COMPLETED
-        is_special = self._keeps_ends or self._mapped or self._cleanups or self.calls.callers
+        is_special = self._keeps_ends or self._mapped or self._cleanups.own or self._called
         if is_special or not self.started_on.keys() >= ended.keys():
             return False
         if any(map(self._children.__getitem__, ended)) or any(map(self._parents.__getitem__, ended)):
@@ -500,32 +480,13 @@ class DagRun(TaskGraph):
         self.counts.done += len(ended)
         return True
 
-    def _await_retry(self, entry: TaskEnded, node: NodeId) -> None:
-        self.calls.note_restart(entry.task, entry.attempt if entry.state is State.LOST else None)
-        cause = read_outcome(entry).cause
-        if cause is Cause.INTERRUPTED:
-            self.resumes[entry.task] += 1
-        elif cause is Cause.PREEMPTED and entry.needs:
-            self.needs.own[entry.task] = read_needs(entry.needs)
-        elif entry.state is State.LOST and not entry.is_excused:
-            self.losses[entry.task] += 1
-            self.lost_on[entry.task, node] = None
-        elif entry.needs:
-            self.needs.note_raise(entry.task, read_needs(entry.needs))
-        elif entry.state is State.FAILED and not entry.is_excused:
-            self.failures[entry.task] += 1
-            self.calls.supersede_failed(entry.task)
-        # One that was given back before it started counts as neither. Its number is not used again: late words about it
-        # must not be taken for words about another.
-        self.states[entry.task] = State.QUEUED
-
     def _become_final(self, entry: TaskEnded, cause: int | None = None) -> None:
         """`cause` is the failed task that has blocked this one."""
         task = entry.task
         self.states[task] = entry.state
         self.ends[task] = entry
         self.done_count += 1
-        if self.calls.callers:
+        if self._called:
             self.calls.note_end(entry, self.mapped_of(task))
         if entry.limit is not None:
             self._limits[task] = dict.fromkeys(entry.limit)
@@ -554,7 +515,7 @@ class DagRun(TaskGraph):
     def _note_missing(self, entry: TaskEnded, cause: int) -> bool:
         """Note whether a task has ended without a result, or without some of its inputs. Returns whether it has."""
         task, missing = entry.task, self.missing
-        self._cleanups.pop(task, None)
+        self._cleanups.own.pop(task, None)
         if entry.state not in _UNLOCKS or (entry.state is State.STOPPED and not entry.attempt):
             missing.add(task, self.mapped_of(task), cause)
         elif missing.causes and entry.attempt and task not in self._mapped:
@@ -577,7 +538,7 @@ class DagRun(TaskGraph):
             has_rows = task in self._large_rows and self.states[task] is State.COMPLETED
             is_held = task in self.ends and bool(self.ends[task].value.holder)
             if (has_rows or is_held) if is_lost else self.has_result(task):
-                self.losses[task] += is_lost
+                self.history.note_reopened(task, is_lost=is_lost)
                 blocked += self._reopen(task, is_held=is_held)
             if entry.is_remade and not self.tasks.shapes[task].is_remover:
                 self.temporaries.remade[task] = self.removals(task)
@@ -607,11 +568,8 @@ class DagRun(TaskGraph):
         self.rows.need(task)
         self.states[task] = State.WAITING
         self.done_count -= 1
-        self.calls.note_opened(task, (task,))
-        self.calls.note_restart(task)
         self.counts.reopen(has_instances=bool(self.instances(task)))
-        if self.tasks.shapes[task].always and task not in self.calls.specs:
-            self._cleanups[task] = None
+        self._cleanups.note_reopened(task, self)
         if task in self.held:
             self._unneeded.append(self.held.pop(task))  # there may be copies
         self._limits.pop(task, None)
@@ -660,7 +618,6 @@ class DagRun(TaskGraph):
             self._pending_children[parent] += count
             self._children[parent] = [*self._children[parent], *added]
         self._pending_instances[task] = count
-        self.calls.note_opened(task, added)
         self._mapped.update(dict.fromkeys(added, task))
         self.rows.add(added, rows)
         self._names += [instance_name(spec.name, index) for index in range(count)]
@@ -782,7 +739,7 @@ class DagRun(TaskGraph):
                     self._notes = merged(self._notes, outcome.notes)
                 ended.append(with_outcome(TaskEnded(child, 0, State.STOPPED), outcome))
                 self._become_final(ended[-1], cause)
-                self.counts.end(ended[-1], is_mapped=False, is_called=child in self.calls.of_task)
+                self.counts.end(ended[-1], is_mapped=False, is_called=child in self._called)
                 if child in self._mapped:
                     self._pending_instances[self._mapped[child]] -= 1
                 elif child in self._instances:  # invariant 9
@@ -868,7 +825,7 @@ class DagRun(TaskGraph):
             self.stop = stop
         if is_more_severe(state, self.end_state):
             self.end_state, self.outcome = state, outcome
-        return self._end_unstarted(range(self.total_count) if is_first else [*self._cleanups, *self.calls.cleanups])
+        return self._end_unstarted(range(self.total_count) if is_first else self._cleanups.left())
 
     def _end_unstarted(self, tasks: Iterable[int]) -> Step:
         state = State.CANCELLED if self.stop is Stop.CANCEL else State.STOPPED
@@ -879,4 +836,5 @@ class DagRun(TaskGraph):
                 end = replace(unstarted, task=task)
                 self._become_final(end)
                 ended.append(end)
-        return Step(self.ready(), tuple(ended), blocked=(*self._cleanups,)) if ended or self._cleanups else NOTHING
+        blocked = tuple(self._cleanups.own)
+        return Step(self.ready(), tuple(ended), blocked=blocked) if ended or blocked else NOTHING

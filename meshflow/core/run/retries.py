@@ -40,7 +40,7 @@ def finished_entry(report: Finished, fold: DagRun, node: str) -> TaskEnded:
     if state in (State.FAILED, State.STOPPED) and fold.stop is Stop.CANCEL:
         state = State.CANCELLED
     elif state is State.FAILED and not fold.is_halted(task):
-        retry = fold.failures[task] < fold.tasks.shapes[task].retries and not read_outcome(report).is_permanent
+        retry = fold.history.failures[task] < fold.tasks.shapes[task].retries and not read_outcome(report).is_permanent
     elif state is State.COMPLETED and fold.stop is Stop.NONE and fold.tasks.shapes[task].splits is not None:
         rows = report.rows  # A run that is stopping starts no new attempts.
     fields = (report.value, report.limit, report.reason, report.started_at, report.ended_at)
@@ -120,7 +120,7 @@ def lost_entry(
         cause = Cause.PREEMPTED
     elif is_excused:
         end = replace(end, is_excused=True)
-    elif fold.losses[attempt.task] + 1 >= max_losses:
+    elif fold.history.losses[attempt.task] + 1 >= max_losses:
         end, reason = replace(end, state=State.FAILED, retry=False), f"{reason}; this has happened {max_losses} times"
     return with_outcome(end, Outcome(cause, reason))
 
@@ -128,7 +128,10 @@ def lost_entry(
 def interrupted_entry(attempt: Attempt, fold: DagRun, node: str) -> TaskEnded:
     """The log entry for an attempt at a task with `resumes` that the guest of that name has ended."""
     task, allowed = attempt.task, fold.tasks.shapes[attempt.task].resumes
-    reason, count = f"attempt {attempt.attempt} was interrupted, because node {node} ends", fold.resumes[task] + 1
+    reason, count = (
+        f"attempt {attempt.attempt} was interrupted, because node {node} ends",
+        fold.history.resumes[task] + 1,
+    )
     if count > allowed:
         reason = f"{reason}; it has used up resumes={allowed}; if its checkpoints advance, retry the run"
         return with_outcome(
@@ -149,7 +152,7 @@ def returned_entry(
         state = State.CANCELLED if fold.stop is Stop.CANCEL else State.QUEUED
         return with_outcome(TaskEnded(task, number, state, retry=True), _RETURNED), ()
     rerun = tasks_to_recompute(fold, task, lacks) if fold.stop is Stop.NONE else ()
-    exhausted = [fold.tasks[each].name for each in rerun if fold.losses[each] + 1 >= max_losses]
+    exhausted = [fold.tasks[each].name for each in rerun if fold.history.losses[each] + 1 >= max_losses]
     if exhausted:
         reason = f"the result of task {exhausted[0]!r} was lost with its node; this has happened {max_losses} times"
         return with_outcome(TaskEnded(task, number, State.FAILED), Outcome(Cause.VALUE_UNAVAILABLE, reason)), ()
@@ -157,7 +160,7 @@ def returned_entry(
         return with_outcome(TaskEnded(task, number, State.QUEUED, retry=True), _RETURNED), rerun
     # Either it was created again in the meantime, or the store has lost it and will not have it next time.
     reason = f"its input {lacks[0]!r} cannot be read: no node has it, nor has the store"
-    retry = fold.losses[task] + 1 < max_losses
+    retry = fold.history.losses[task] + 1 < max_losses
     end = TaskEnded(task, number, State.LOST if retry else State.FAILED, retry=retry)
     return with_outcome(end, Outcome(Cause.VALUE_UNAVAILABLE, reason)), ()
 

@@ -15,6 +15,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 
 from meshflow.core.run.call_paths import call_path
+from meshflow.core.run.needs import RunNeeds
 from meshflow.protocol import wire
 from meshflow.protocol.graph import DagSpec, Edge, TaskSpec
 from meshflow.protocol.job_adapter import read_loans
@@ -112,9 +113,10 @@ class Caller(Struct, frozen=False):
 
 
 class TaskCalls:
-    """All calls of one dag run."""
+    """All calls of one dag run. Their tasks get what they borrow in `needs`."""
 
-    def __init__(self) -> None:
+    def __init__(self, needs: RunNeeds) -> None:
+        self._needs = needs
         self.callers: dict[int, Caller] = {}
         self.of_task: dict[int, Call] = {}
         """The call of each called task, and of each instance of such a task."""
@@ -136,7 +138,7 @@ class TaskCalls:
         self._replayed: dict[int, None] = {}
         """The kept waits and their callers, which run only to pass an earlier answer on."""
 
-    def add(self, entry: TaskCalled, dag: CalledDag, caller_path: str, attempt: int) -> Call:
+    def add(self, entry: TaskCalled, dag: CalledDag, caller_path: str, attempt: int) -> None:
         """Record a new call of this attempt at the caller."""
         first, count = next(iter(dag.tasks)), len(dag.tasks)
         call = Call(
@@ -165,11 +167,12 @@ class TaskCalls:
                 above = self.of_task.get(above.caller)
         self.of_task.update(dict.fromkeys(call.tasks, call))
         self.specs.update(dag.tasks)
+        for task, spec in dag.tasks.items() if call.lent else ():
+            self._needs.borrow(task, spec, call.lent)
         self.cleanups.update({task: None for task, spec in dag.tasks.items() if call.is_cleanup or spec.always})
         task = dag.result
         while entry.kept_wait is not None and task in self.of_task:
             self._replayed[task], task = None, self.of_task[task].caller
-        return call
 
     def root_of(self, task: int) -> int:
         """The task or instance of the dag that is above a called task; for other tasks, the task itself."""
@@ -207,11 +210,21 @@ class TaskCalls:
             call.restarts = self.callers[call.caller].restarts
             self.revision += 1
 
-    def note_opened(self, task: int, opened: Sequence[int]) -> None:
-        """A task has got these instances, or is open again itself."""
-        if (call := self.of_task.get(task)) is not None:
-            call.open_count += len(opened)
-            self.of_task.update(dict.fromkeys(opened, call))
+    def note_split(self, task: int, instances: Sequence[int], shapes: Sequence[TaskSpec]) -> None:
+        """Any task of the run has got these instances, which already have the needs of their rows."""
+        call = self.of_task.get(task)
+        if call is None:
+            return
+        call.open_count += len(instances)
+        self.of_task.update(dict.fromkeys(instances, call))
+        for instance in instances if call.lent else ():
+            self._needs.borrow(instance, shapes[instance], call.lent)
+
+    def note_reopened(self, task: int) -> None:
+        """Any task of the run had ended, and must start again."""
+        if task in self.of_task:
+            self.of_task[task].open_count += 1
+        self.note_restart(task)
 
     def note_end(self, end: TaskEnded, mapped: int) -> None:
         """Any task of the run has ended. `mapped` is its mapped task, or the task itself."""

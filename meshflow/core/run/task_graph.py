@@ -1,16 +1,16 @@
-"""The graph of a dag run: the tasks and edges of its dag, and the instances that its mapped tasks have added.
+"""The graph of a dag run: the tasks and edges of its dag, and those that its maps and calls have added.
 
 It knows no states. `DagRun` extends it, because asking another object would cost a call for each task.
 """
 
 from bisect import bisect_left
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import TypeVar
 
 from meshflow.core.run.call_paths import instance_paths
-from meshflow.core.run.task_calls import CalledDag, TaskCalls
+from meshflow.core.run.task_calls import CalledDag, TaskCalls, called_dag
 from meshflow.protocol.graph import AFTER_SLOT, FILES_SLOT, DagSpec, Tasks, TaskSpec
-from meshflow.protocol.records import RowInputs, TaskEnded
+from meshflow.protocol.records import RowInputs, TaskCalled, TaskEnded
 
 T = TypeVar("T")
 
@@ -42,7 +42,7 @@ class TaskGraph:
     """Tasks are identified by their index in the dag; instances have higher numbers. `given` are the tasks of the dag,
     and `kinds` their different shapes."""
 
-    def __init__(self, spec: DagSpec, given: Tasks, kinds: Iterable[TaskSpec]) -> None:
+    def __init__(self, spec: DagSpec, given: Tasks, kinds: Iterable[TaskSpec], calls: TaskCalls) -> None:
         self.tasks = given
         self.defined_count = len(given)
         """The number of tasks in the dag itself."""
@@ -52,7 +52,10 @@ class TaskGraph:
             self._names, self._shapes = list(given.names), list(map(_as_split, given.shapes))
             self.tasks = Tasks(self._names, self._shapes)  # Instances are added to both lists.
         self.spec = spec
-        self.calls = TaskCalls()
+        self.calls = calls
+        self._called: Collection[int] = calls.of_task
+        """The tasks and instances that calls have added."""
+        self._profiles = {code: profile for profile, codes in spec.other_profiles for code in codes}
         self._is_growable = bool(self._maps)
         parents: dict[int, list[tuple[int, str | None]]] = {}
         children: dict[int, list[int]] = {}
@@ -92,8 +95,16 @@ class TaskGraph:
         """The definition of a task that is no instance."""
         return self.calls.specs.get(task) or self.spec.tasks[task]
 
-    def _append(self, dag: CalledDag) -> None:
-        """Add the tasks and edges of a call."""
+    def profile_of(self, task: TaskSpec) -> bytes:
+        """What a task needs of its process."""
+        return self._profiles.get(task.payload, self.spec.profile)
+
+    def _append_call(self, entry: TaskCalled, attempt: int) -> CalledDag:
+        """Add the tasks and edges of a call that this attempt at its caller has made."""
+        dag = called_dag(entry, len(self._parents), [self.tasks.names[task] for task in entry.arguments.values()])
+        self.calls.add(entry, dag, self.path_of(entry.caller), attempt)
+        inherited = self.profile_of(self.tasks.shapes[entry.caller])
+        self._profiles.update({code: profile or inherited for code, profile in dag.profiles.items()})
         if not self._is_growable:
             self._is_growable, self._names, self._shapes = True, list(self.tasks.names), list(self.tasks.shapes)
             self.tasks = Tasks(self._names, self._shapes)
@@ -109,6 +120,7 @@ class TaskGraph:
             if not isinstance(children := self._children[parent], list):
                 children = self._children[parent] = [*children]
             children.append(child)
+        return dag
 
     def has_parents(self, task: int) -> bool:
         """Whether the task is not a root."""

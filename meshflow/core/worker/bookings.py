@@ -27,15 +27,7 @@ from meshflow.protocol.job_adapter import read_needs
 from meshflow.protocol.messages import Want
 from meshflow.protocol.needs import Loan, Needs, Unit
 from meshflow.protocol.permits import Places
-from meshflow.protocol.resources import (
-    CPUS,
-    DURATION,
-    GPUS,
-    MAX_AMOUNT,
-    MEMORY,
-    lacking,
-    to_text,
-)
+from meshflow.protocol.resources import CPUS, DURATION, GPUS, MAX_AMOUNT, MEMORY, lacking, to_text
 from meshflow.protocol.structs import Struct, field, replace
 
 _BOOKING_S = 1.0

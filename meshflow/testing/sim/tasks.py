@@ -22,13 +22,7 @@ from meshflow.protocol.outcome_adapter import with_outcome
 from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State, Usage, Value
 from meshflow.protocol.requests import ExtendField, PutBlob, Request, SetFields, WriteOutput
-from meshflow.protocol.resources import (
-    CPUS,
-    DURATION,
-    GPUS,
-    lacking,
-    total_of,
-)
+from meshflow.protocol.resources import CPUS, DURATION, GPUS, lacking, total_of
 from meshflow.testing.sim.caller import Requests, RunStopping, ScriptedCaller
 from meshflow.testing.sim.commits import Commits
 from meshflow.testing.sim.programs import Program, result_of, result_of_job

@@ -1,0 +1,57 @@
+"""Why the tasks of a dag run have had further attempts, and what this means for their needs and their calls."""
+
+from collections import Counter
+
+from meshflow.core.run.needs import RunNeeds
+from meshflow.core.run.task_calls import TaskCalls
+from meshflow.ids import NodeId
+from meshflow.protocol.job_adapter import read_needs
+from meshflow.protocol.outcome_adapter import read_outcome
+from meshflow.protocol.outcomes import Cause
+from meshflow.protocol.records import State, TaskEnded
+
+
+class AttemptHistory:
+    """Counts by task. An attempt that was returned before it started counts nowhere."""
+
+    def __init__(self, needs: RunNeeds, calls: TaskCalls) -> None:
+        self._needs = needs
+        self._calls = calls
+        self.failures: Counter[int] = Counter()
+        """The attempts that failed and were repeated."""
+        self.losses: Counter[int] = Counter()
+        """The attempts and results that were lost."""
+        self.resumes: Counter[int] = Counter()
+        """The attempts that a guest has interrupted."""
+        self.lost_on: dict[tuple[int, NodeId], None] = {}
+        """The tasks and nodes of the losses that have counted."""
+
+    def note_retry(self, end: TaskEnded, node: NodeId) -> None:
+        """An attempt on this node has ended, and another one follows."""
+        task = end.task
+        self._calls.note_restart(task, end.attempt if end.state is State.LOST else None)
+        cause = read_outcome(end).cause
+        if cause is Cause.INTERRUPTED:
+            self.resumes[task] += 1
+        elif cause is Cause.PREEMPTED and end.needs:
+            self._needs.own[task] = read_needs(end.needs)
+        elif end.state is State.LOST and not end.is_excused:
+            self.losses[task] += 1
+            self.lost_on[task, node] = None
+        elif end.needs:
+            self._needs.note_raise(task, read_needs(end.needs))
+        elif end.state is State.FAILED and not end.is_excused:
+            self.failures[task] += 1
+            self._calls.supersede_failed(task)
+
+    def undo_loss(self, task: int, attempt: int, node: NodeId) -> None:
+        """A node has come back with an attempt that was declared lost."""
+        self._calls.undo_restart(task, attempt)
+        if (task, node) in self.lost_on:
+            del self.lost_on[task, node]
+            self.losses[task] -= 1
+
+    def note_reopened(self, task: int, *, is_lost: bool) -> None:
+        """A task that had ended runs again, because its result is lost or its files are needed."""
+        self.losses[task] += is_lost
+        self._calls.note_reopened(task)
