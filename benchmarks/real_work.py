@@ -29,7 +29,7 @@ _UNITS = {"time": "ms", "cpu": "ms", "memory": "MB"}
 
 ROUNDS = {
     **{"real": 4, "empty": 3, "script": 3, "model": 3},
-    **{"frames": 3, "frames_loop": 3, "frames_calls": 3, "to_task": 3, "to_program": 3},
+    **{"frames": 3, "frames_retries": 3, "frames_loop": 3, "frames_calls": 3, "to_task": 3, "to_program": 3},
     **{"files": 3, "large_file": 3},
 }
 """The kinds of work, which are functions of `real/harness.py`, and how often each system does them."""
@@ -56,13 +56,13 @@ _SAVED = {"real_work": [kind for kind in ROUNDS if kind not in _FILES], "real_fi
 _RUN = ("-m", "meshflow", "run", str(FOLDER / "real_flow.py"), "--slots", "2")
 SYSTEMS = {
     "meshflow": (
-        System(OURS, "on_meshflow.py", (*_COMMON, "frames_loop", "frames_calls", "loop")),
+        System(OURS, "on_meshflow.py", (*_COMMON, "frames_retries", "frames_loop", "frames_calls", "loop")),
         System(OURS, "as_command.py", ("script",), _RUN),
         System(OURS, "with_files.py", _FILES, ("MeshFlow",)),
     ),
     "warm": (System(f"{OURS} warm", "on_meshflow.py", (*_COMMON, "frames_loop"), ("warm",)),),
     "ray": (System("Ray", "on_ray.py", module="ray"),),
-    "dask": (System("Dask", "on_dask.py", module="distributed"),),
+    "dask": (System("Dask", "on_dask.py", (*_COMMON, "frames_retries"), module="distributed"),),
     "dbos": (System("DBOS on SQLite", "on_dbos.py", (*_COMMON, "loop"), module="dbos"),),
     "temporal": (System("Temporal", "on_temporal.py", (*_COMMON, "loop"), module="temporalio", program="temporal"),),
     "python": (System("plain Python", "as_command.py", ("script",), (str(FOLDER / "science.py"),)),),

@@ -28,6 +28,12 @@ def frames():
 
 
 @workflow
+def frames_retries():
+    first, second, third = map(task(retries=2), (arrays.load, arrays.correct, arrays.total))
+    return third.map(second.map(first.map(arrays.FRAMES)))
+
+
+@workflow
 def frames_loop():
     return collect([total(correct(load(number))) for number in arrays.FRAMES])
 

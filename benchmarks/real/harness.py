@@ -90,6 +90,10 @@ def frames(system, method="frames", name="200 frames of 8 MB"):
     return {name: once(getattr(system, method), [(number + 1.0) * arrays.FRAME_SIZE for number in arrays.FRAMES])}
 
 
+def frames_retries(system):
+    return frames(system, "frames_retries", "200 frames with retries")
+
+
 def frames_loop(system):
     return frames(system, "frames_loop", "200 frames as a loop")
 

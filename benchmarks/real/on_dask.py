@@ -24,8 +24,8 @@ class System:
     def __init__(self, client):
         self._client = client
 
-    def _computed(self, graph):
-        return self._client.gather(self._client.compute(graph, optimize_graph=False))
+    def _computed(self, graph, retries=0):
+        return self._client.gather(self._client.compute(graph, optimize_graph=False, retries=retries))
 
     def real(self, seed):
         import science
@@ -47,10 +47,13 @@ class System:
         self._model = self._model or self._client.submit(load_model)
         return self._client.submit(predict, self._model, number).result()
 
-    def frames(self):
+    def frames(self, retries=0):
         from arrays import FRAMES, correct, load, total
 
-        return self._computed([call(total, call(correct, call(load, number))) for number in FRAMES])
+        return self._computed([call(total, call(correct, call(load, number))) for number in FRAMES], retries)
+
+    def frames_retries(self):
+        return self.frames(retries=2)
 
     def to_task(self):
         from arrays import large, total

@@ -73,6 +73,9 @@ class System:
     def frames(self):
         return self._with_arrays("frames")
 
+    def frames_retries(self):
+        return self._with_arrays("frames_retries")
+
     def frames_loop(self):
         return self._with_arrays("frames_loop")
 

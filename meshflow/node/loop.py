@@ -592,8 +592,7 @@ class NodeLoop:
     def passed_on(self, finished: Finished, result: MemoryFile) -> None:
         """An attempt has completed with a large result, for which its chain was given room."""
         key = value_key(finished.attempt, persist=False)
-        self._shelf.put(finished.attempt.run, key, result)
-        value = Value(b"", key, len(result), self.transport.me)
+        value = self._blobs.keep(finished.attempt.run, key, result)
         self.node.reported(replace(finished, value=value), self._now())
         self._timer.advance(self._now() + _PASSED_S)
 

@@ -18,6 +18,7 @@ Source: Linux, Documentation/admin-guide/mm/pagemap.rst.
 """
 
 import io
+import math
 import mmap
 import os
 import sys
@@ -175,55 +176,78 @@ class ReceivedFile:
 
 
 class OriginalBuffers:
-    """A pickled result whose buffers are still in the memory in which a task has made them. The next task of a chain
+    """A pickled result whose buffers are still in the memory in which a task has made them. The next task
     unpickles the result as usual, but gets this memory, unless anything else could read or change it.
 
     The caller drops its references to the result and to `large`, and then calls `take`.
     """
 
-    def __init__(self, parts: Sequence[bytes], large: Sequence[Large], owners: Sequence[object]) -> None:
+    def __init__(self, parts: Sequence[bytes], large: Sequence[Large], owners: Sequence[Any]) -> None:
         self.pickled = b"".join(parts)
-        self._owners: list[Any] = [
-            bytearray(piece) if owner is None else owner for piece, owner in zip(large, owners, strict=True)
-        ]
+        self._owners: list[Any] = []
+        self._ranges: list[slice] = []
+        """The place of each buffer in the memory of its owner."""
+        for piece, owner in zip(large, owners, strict=True):
+            is_whole = owner is None or owner is piece or owner.nbytes == len(piece)
+            start = 0 if is_whole else start_of(piece) - start_of(_memory_of(owner))
+            self._owners.append(bytearray(piece) if owner is None else owner)
+            self._ranges.append(slice(start, start + len(piece)))
 
     @classmethod
-    def find(cls, parts: Sequence[bytes], large: Sequence[Large], dropped: object) -> "OriginalBuffers | None":
-        """None: most of the data would be copied anyway, or the objects in `dropped` have finalizers, which could
+    def find(
+        cls, parts: Sequence[bytes], large: Sequence[Large], dropped: object, max_copied_bytes: float = math.inf
+    ) -> "OriginalBuffers | None":
+        """None: too much of the data would be copied anyway, or the objects in `dropped` have finalizers, which could
         change the data."""
-        owners = [*map(_whole_owner, large)]
+        owners = [*map(_main_owner, large)]
         owned_bytes = sum([len(piece) for piece, owner in zip(large, owners, strict=True) if owner is not None])
-        is_worthwhile = 2 * owned_bytes >= sum(map(len, (*parts, *large)))
+        copied_bytes = sum(map(len, (*parts, *large))) - owned_bytes
+        is_worthwhile = copied_bytes <= min(owned_bytes, max_copied_bytes)
         if is_worthwhile and is_inert(dropped, _FEW_OBJECTS + owned_bytes // _BYTES_PER_OBJECT):
             return cls(parts, large, owners)
         return None
 
-    def take(self) -> list[Large]:
-        """The buffers, which share no memory with each other or with other objects. Arrays that are still in use are
-        copied."""
+    def shared_bytes(self) -> int:
+        """The size of the arrays that are still in use."""
+        return sum([self._owners[place].nbytes for place in range(len(self._owners)) if self._is_shared(place)])
+
+    def take(self, *, copies_shared: bool = True) -> list[Large]:
+        """The buffers. `copies_shared`: arrays that are still in use are copied, so that the buffers share no memory
+        with each other or with other objects."""
         found: list[Large] = []
-        unshared = [object()]
         while self._owners:
-            held = [self._owners.pop()]
-            if type(held[0]) is bytes:
-                found.append(held[0])
-            elif sys.getrefcount(held[0]) == sys.getrefcount(unshared[0]) and not getweakrefcount(held[0]):
-                found.append(PickleBuffer(held[0]).raw())
+            part = self._ranges.pop()
+            if type(self._owners[-1]) is bytes:
+                found.append(self._owners.pop())
+            elif copies_shared and self._is_shared(-1):
+                found.append(memoryview(bytearray(_memory_of(self._owners.pop())[part])))
             else:
-                found.append(memoryview(bytearray(PickleBuffer(held[0]).raw())))
+                found.append(_memory_of(self._owners.pop())[part])
         return found[::-1]
 
+    def _is_shared(self, place: int) -> bool:
+        if type(self._owners[place]) is bytes:
+            return False
+        unshared = [object()]
+        has_references = sys.getrefcount(self._owners[place]) != sys.getrefcount(unshared[0])
+        return has_references or getweakrefcount(self._owners[place]) > 0
 
-def _whole_owner(piece: Large) -> object:
-    """The piece if it is of type `bytes`, or the writable array that owns exactly its memory; None: there is none."""
+
+def _main_owner(piece: Large) -> object:
+    """The piece if it is of type `bytes`, or the writable array whose memory it mostly fills; None: there is none."""
     owner: Any = owner_of(piece)
     if owner is None or owner is piece:
         return owner
     with suppress(BufferError, ValueError):  # NumPy exports no buffer for some layouts and types.
-        whole = PickleBuffer(owner).raw()
-        if len(whole) == len(piece) and not whole.readonly:
+        whole = _memory_of(owner)
+        if len(whole) < 2 * len(piece) and not whole.readonly:
             return owner
     return None
+
+
+def _memory_of(owner: Any) -> memoryview:
+    has_times = hasattr(owner, "dtype") and owner.dtype.kind in "mM"  # NumPy exports no buffer for them.
+    return PickleBuffer(owner.view("i8") if has_times else owner).raw()
 
 
 def address_of(buffer: "mmap.mmap | memoryview") -> int | None:

@@ -3,6 +3,10 @@
 from meshflow.protocol.inbox import ValueWait
 from meshflow.protocol.structs import Struct
 
+FORK_BYTES = 64 * 1024 * 1024
+"""From this size, a task process forks instead of copying a result, and an owner names a `sole_input`. Smaller
+results are quicker to copy, because their files are reused."""
+
 
 class Directives(Struct):
     """The first four fields come from the user, and hold for a whole dag. The others hold for one job."""
@@ -31,6 +35,9 @@ class Directives(Struct):
     """For `wait_for`: the wait, which is over."""
     is_unbuilt: bool = False
     """Whether the node tries the job without its environment (`processes/runner/unbuilt.py`)."""
+    sole_input: str = ""
+    """The blob of a large input that no other task waits for. The task may get it in the memory in which it was made
+    (`processes/runner/passing.py`)."""
 
 
 NO_DIRECTIVES = Directives()

@@ -27,6 +27,7 @@ _FLAGS = {
 _ONLY = "/only "
 _FIRST_ATTEMPT = "/first attempt "
 _WAIT = "/wait "
+_SOLE_INPUT = "/sole input "
 
 _BORROWED = "^"
 
@@ -49,6 +50,8 @@ def read_directives(words: Sequence[str]) -> Directives:
             only.append(word.removeprefix(_ONLY))
         elif word.startswith(_FIRST_ATTEMPT):
             fields["first_attempt"] = int(word.removeprefix(_FIRST_ATTEMPT))
+        elif word.startswith(_SOLE_INPUT):
+            fields["sole_input"] = word.removeprefix(_SOLE_INPUT)
         elif word.startswith(_WAIT):
             fields["wait"] = msgspec.json.decode(word.removeprefix(_WAIT), type=ValueWait)
         else:
@@ -65,6 +68,8 @@ def write_directives(directives: Directives) -> tuple[str, ...]:
     words += [word for word, field in _FLAGS.items() if getattr(directives, field)]
     if directives.first_attempt:
         words.append(f"{_FIRST_ATTEMPT}{directives.first_attempt}")
+    if directives.sole_input:
+        words.append(_SOLE_INPUT + directives.sole_input)
     if directives.wait is not None:
         words.append(_WAIT + msgspec.json.encode(directives.wait).decode())
     return tuple(words)

@@ -10,10 +10,15 @@ from contextlib import suppress
 from meshflow.system import linux
 from meshflow.system.platforms import fcntl
 
+WRITE = b"w"
+WRITTEN = b"\x00"
+"""The request to a forked writer (`move.py`), and its answer. Any other answer is the number of an error."""
+
 _MAX_PIECES = 1024
 """The maximum number of pieces for one write call (IOV_MAX of Linux)."""
 
 _FLAGS = linux.MFD_CLOEXEC | linux.MFD_ALLOW_SEALING
+_SEALS = linux.F_SEAL_SEAL | linux.F_SEAL_SHRINK | linux.F_SEAL_GROW | linux.F_SEAL_WRITE
 
 
 class _Descriptor:
@@ -59,6 +64,10 @@ class MemoryFile:
             fcntl.fcntl(self.fileno, linux.F_GET_SEALS)
             return True
         return False
+
+    def seal(self) -> None:
+        """Let nobody change the file any more. Raises OSError unless it is a file in memory that allows this."""
+        fcntl.fcntl(self.fileno, linux.F_ADD_SEALS, _SEALS)
 
     def flatten(self) -> bytes:
         """The value as bytes, for another host.

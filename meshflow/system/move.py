@@ -7,10 +7,14 @@ released, but only where this cannot affect anybody:
 - Other libraries share memory in ways that Python does not see. For their data a process is forked first, which writes
   it and gives up its own share of each page. The kernel frees a page only if this process has freed it too.
 
+Such a *writer* is a copy-on-write snapshot that waits for a request. So it also serves as the backup of data that this
+process goes on using (`back_up`).
+
 Invariants:
 1. Memory that the program can still reach is never changed.
 2. The file gets the data as it was before the references were dropped. So memory that is shared with other processes is
    written at once, and a value with finalizers always goes through a fork.
+3. A writer outlives this process, and holds none of its other descriptors. It exits when its channel is closed.
 
 Source: fork(2); madvise(2), MADV_DONTNEED.
 """
@@ -19,6 +23,7 @@ import gc
 import math
 import mmap
 import os
+import select
 import signal
 import socket
 import sys
@@ -26,13 +31,14 @@ import warnings
 import weakref
 from bisect import bisect_right
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import cache
 from itertools import groupby
 from types import FunctionType, ModuleType
 from typing import Any, NamedTuple, NoReturn
 
 from meshflow.system.buffers import start_of
+from meshflow.system.memory_file import WRITE, WRITTEN
 
 _WINDOW_BYTES = 8 * 1024 * 1024
 """The amount of memory that is written and then released. It is a multiple of the size of huge pages."""
@@ -46,7 +52,8 @@ _MAX_OBJECTS = 100_000
 _ATOMS, _CONTAINERS = (str, int, float, bool, type(None)), (list, tuple, dict)
 _DEFINITIONS = (type, ModuleType, FunctionType)
 
-_READY, _GO, _DONE = b"r", b"g", b"\x00"
+_READY = b"\xfe"
+"""It is the number of no error."""
 
 
 class _Chunk(NamedTuple):
@@ -82,8 +89,9 @@ class Move:
                 else:
                     _write(fileno, [chunk])
             offset += len(piece)
-        _madvise()  # The forked process must not need the lock of the dynamic linker.
-        self._fork = _Fork(fileno, others)
+        self._writer = _fork_writer(fileno, others)
+        if self._writer is None:
+            _write(fileno, others)
 
     def finish(self) -> None:
         """Wait until the file is complete.
@@ -92,12 +100,14 @@ class Move:
             MemoryError, OSError: it cannot be completed.
         """
         release_unused()
-        self._fork.finish()
+        if self._writer is not None:
+            self._writer.finish()
         alone = [object()]
         while self._owned:
             held, chunks = self._owned.popitem()[1]
             if sys.getrefcount(held[0]) == sys.getrefcount(alone[0]) and not weakref.getweakrefcount(held[0]):
-                _write_and_release(self._fileno, chunks)
+                for window in _windows(chunks):
+                    _write_and_release(self._fileno, window)
             else:
                 _write(self._fileno, chunks)
 
@@ -136,76 +146,106 @@ def _has_finalizer(value: object) -> bool:
     return hasattr(type(value), "__del__")
 
 
-class _Fork:
-    """A process that writes chunks. If they are few, or if no process can be forked, they are written at once."""
+class Writer(NamedTuple):
+    """A forked process that waits for `WRITE`."""
 
-    def __init__(self, fileno: int, chunks: list[_Chunk]) -> None:
-        self._pid = 0
-        if sum(len(chunk.data) for chunk in chunks) > _WINDOW_BYTES:
-            with suppress(OSError):  # There is no memory or descriptor for it, or it is not ready in time.
-                self._start(fileno, chunks)
-        if not self._pid:
-            _write(fileno, chunks)
-
-    def _start(self, fileno: int, chunks: list[_Chunk]) -> None:
-        self._channel, theirs = socket.socketpair()
-        is_ready = False
-        try:
-            with theirs, warnings.catch_warnings(action="ignore"):  # They are about threads, which it does not need.
-                self._pid = os.fork()
-                if not self._pid:
-                    self._channel.close()
-                    _copy(theirs, fileno, chunks)
-            self._channel.settimeout(_READY_S)
-            is_ready = self._channel.recv(1) == _READY
-            self._channel.settimeout(None)
-        finally:
-            if not is_ready:
-                self._end(must_kill=True)
+    channel: socket.socket
+    waiting: socket.socket
+    """Becomes readable when the writer begins to write, or ends."""
 
     def finish(self) -> None:
-        """Wait until the file is complete.
+        """Let it write, and wait until the file is complete.
 
         Raises:
-            MemoryError: it cannot be completed.
+            MemoryError: the file cannot be completed.
         """
-        if not self._pid:
-            return
         answer = b""
-        try:
-            with suppress(OSError):
-                self._channel.sendall(_GO, socket.MSG_NOSIGNAL)
-                answer = self._channel.recv(1)
-        finally:
-            self._end(must_kill=not answer)
-        if answer != _DONE:
+        with self.channel, self.waiting, suppress(OSError):
+            self.channel.sendall(WRITE, socket.MSG_NOSIGNAL)
+            answer = self.channel.recv(1)
+        if answer != WRITTEN:
             why = os.strerror(answer[0]) if answer else "the process that wrote it was killed"
             raise MemoryError(f"the result cannot be written to its file: {why}")
 
-    def _end(self, *, must_kill: bool) -> None:
-        pid, self._pid = self._pid, 0
-        self._channel.close()
+
+def back_up(fileno: int, pieces: Sequence[bytes | memoryview]) -> Writer | None:
+    """A process that can write the pieces into an empty file as they are now, whatever happens to them or to this
+    process. None: there is no such process, so the caller must copy the pieces.
+
+    Raises:
+        OSError: the file cannot have this size.
+    """
+    chunks: list[_Chunk] = []
+    offset = 0
+    for piece in pieces:
+        chunks += _chunks(piece, offset)
+        offset += len(piece)
+    os.ftruncate(fileno, offset)
+    return _fork_writer(fileno, chunks)
+
+
+def _fork_writer(fileno: int, chunks: list[_Chunk]) -> Writer | None:
+    """None: the chunks are few, or not all in private memory, or no process can be forked."""
+    from meshflow.system import process_tree  # Only Linux has it.
+
+    if sum([len(chunk.data) for chunk in chunks]) <= _WINDOW_BYTES:
+        return None
+    _madvise()  # The forked process must not need the lock of the dynamic linker.
+    with suppress(OSError), ExitStack() as opened:
+        channel, their_channel = map(opened.enter_context, socket.socketpair())
+        waiting, their_waiting = map(opened.enter_context, socket.socketpair())
+        with process_tree.not_adopting(), warnings.catch_warnings(action="ignore"):  # The writer needs no threads.
+            child = os.fork()
+            if not child:
+                _serve(Writer(their_channel, their_waiting), fileno, chunks, process_tree.become_writer)
+            their_channel.close()
+            their_waiting.close()
+            is_ready = _await_ready(child, channel)
+        if is_ready:
+            opened.pop_all()
+            return Writer(channel, waiting)
+    return None
+
+
+def _await_ready(child: int, channel: socket.socket) -> bool:
+    """Whether the writer is ready in time; otherwise it is killed. This reaps the `child` that has forked it."""
+    is_ready = False
+    try:
+        channel.settimeout(_READY_S)
+        is_ready = channel.recv(1) == _READY
+        channel.settimeout(None)
+    finally:
         with suppress(OSError):  # The user's code may wait for all processes, or let the kernel do it.
-            if pid and must_kill and not os.waitpid(pid, os.WNOHANG)[0]:
-                os.kill(pid, signal.SIGKILL)
-            if pid:
-                os.waitpid(pid, 0)
+            os.waitid(os.P_PID, child, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+            os.kill(child, signal.SIGKILL)
+            if not is_ready:
+                with suppress(ProcessLookupError):
+                    os.killpg(child, signal.SIGKILL)
+            os.waitpid(child, 0)
+    return is_ready
 
 
-def _copy(channel: socket.socket, fileno: int, chunks: list[_Chunk]) -> NoReturn:
+def _serve(me: Writer, fileno: int, chunks: list[_Chunk], detach: Callable[[list[int]], None]) -> NoReturn:
     """The forked process."""
     try:
         gc.disable()  # Finalizers belong to the other process.
+        detach([fileno, me.channel.fileno(), me.waiting.fileno()])
         private = _PrivateMemory()
-        if all(chunk in private for chunk in chunks):  # Drivers keep some memory out of forks.
-            channel.sendall(_READY)
-        else:
+        if not all(chunk in private for chunk in chunks):  # Drivers keep some memory out of forks.
             os._exit(0)
-        if channel.recv(1) == _GO:
-            _write_and_release(fileno, chunks)
-            channel.sendall(_DONE)
+        me.channel.settimeout(None)  # A task may have set a default.
+        me.channel.sendall(_READY)
+        if me.channel.recv(1) == WRITE:
+            me.waiting.close()
+            closed = select.poll()
+            closed.register(me.channel, select.POLLHUP)
+            for window in _windows(chunks):
+                if closed.poll(0):
+                    os._exit(0)
+                _write_and_release(fileno, window)
+            me.channel.sendall(WRITTEN)
     except OSError as problem:
-        channel.sendall(bytes([problem.errno or 255]))
+        me.channel.sendall(bytes([problem.errno or 255]))
     finally:
         os._exit(0)
 
@@ -224,15 +264,18 @@ def _chunks(piece: bytes | memoryview, offset: int) -> Iterator[_Chunk]:
         address, offset = address + len(data), offset + len(data)
 
 
-def _write_and_release(fileno: int, chunks: list[_Chunk]) -> None:
-    """Chunks may overlap, so all those of a window are written before any is released."""
+def _windows(chunks: list[_Chunk]) -> list[list[_Chunk]]:
     chunks.sort(key=lambda chunk: chunk.address)
-    for _, found in groupby(chunks, lambda chunk: chunk.address // _WINDOW_BYTES):
-        _write(fileno, window := list(found))
-        for address, _, data in window:
-            skipped = -address % mmap.PAGESIZE
-            page_count = max(0, len(data) - skipped) // mmap.PAGESIZE
-            _madvise()(address + skipped, page_count * mmap.PAGESIZE, mmap.MADV_DONTNEED)
+    return [list(found) for _, found in groupby(chunks, lambda chunk: chunk.address // _WINDOW_BYTES)]
+
+
+def _write_and_release(fileno: int, window: list[_Chunk]) -> None:
+    """Chunks may overlap, so all those of a window are written before any is released."""
+    _write(fileno, window)
+    for address, _, data in window:
+        skipped = -address % mmap.PAGESIZE
+        page_count = max(0, len(data) - skipped) // mmap.PAGESIZE
+        _madvise()(address + skipped, page_count * mmap.PAGESIZE, mmap.MADV_DONTNEED)
 
 
 @cache

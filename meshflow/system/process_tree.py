@@ -9,8 +9,8 @@ import struct
 import sys
 import termios
 import time
-from collections.abc import Iterable, Mapping
-from contextlib import suppress
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from functools import cache, partial
 from typing import TYPE_CHECKING
 
@@ -22,7 +22,9 @@ if TYPE_CHECKING:
 
 # From <linux/prctl.h>; the standard library has no binding.
 _PR_SET_PDEATHSIG = 1
+_PR_SET_NAME = 15
 _PR_SET_CHILD_SUBREAPER = 36
+_PR_GET_CHILD_SUBREAPER = 37
 _PR_SET_PTRACER = 0x59616D61
 
 # Places in `_stat_of`, and a flag there: proc_pid_stat(5).
@@ -41,9 +43,14 @@ _EXEC_S, _EXEC_POLL_S = 1.0, 0.0002
 
 _INT_BYTES = struct.calcsize("i")
 
+_WRITER_NAME = b"meshflow-writer"
+
 _OOM_SCORE = b"500"
 """The score for the kernel's choice, out of 1000. If there is no memory left, the kernel should end a task, and not the
 node."""
+
+_oom_score_before = b"0"
+"""That of the node. A process without privileges may not be allowed a lower one."""
 
 
 def exit_with_parent(parent: int) -> None:
@@ -59,6 +66,44 @@ def adopt_orphans() -> None:
     _prctl(_PR_SET_CHILD_SUBREAPER, 1)
 
 
+@contextmanager
+def not_adopting() -> Iterator[None]:
+    """Within this block, orphans go to an ancestor of this process."""
+    import ctypes
+
+    before = ctypes.c_int()
+    _libc().prctl(_PR_GET_CHILD_SUBREAPER, ctypes.byref(before), 0, 0, 0)
+    _prctl(_PR_SET_CHILD_SUBREAPER, 0)
+    try:
+        yield
+    finally:
+        _prctl(_PR_SET_CHILD_SUBREAPER, before.value)
+
+
+def become_writer(filenos: list[int]) -> None:
+    """In a forked process: continue as an orphan that has only these descriptors, and that nothing ends together with a
+    task (`move.py`).
+
+    Raises:
+        OSError: this is not possible.
+    """
+    signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+    os.setsid()
+    if _libc().prctl(_PR_SET_NAME, _WRITER_NAME, 0, 0, 0) or os.fork():
+        os._exit(0)
+    for fileno in {*map(int, os.listdir("/proc/self/fd"))} - {*filenos}:
+        with suppress(OSError):  # the descriptor of the folder itself
+            os.close(fileno)
+    _set_oom_score(_oom_score_before)
+
+
+def is_writer(pid: int) -> bool:
+    """Whether a process has called `become_writer`."""
+    with suppress(OSError), open(f"/proc/{pid}/comm", "rb") as file:
+        return file.read().strip() == _WRITER_NAME
+    return False
+
+
 def allow_reading_by_peer(channel: socket.socket) -> None:
     """Let the process that has made this pair of sockets, and its programs, read the memory of this one. With Yama, as
     on Ubuntu, only ancestors may. Children do not inherit the permission, so each `os.fork` renews it."""
@@ -71,10 +116,17 @@ def allow_reading_by_peer(channel: socket.socket) -> None:
 def raise_oom_score() -> None:
     """Make this process and its children the first choice of the kernel when it must end a process because of low
     memory."""
+    global _oom_score_before
+    with suppress(OSError), open("/proc/self/oom_score_adj", "rb", buffering=0) as file:
+        _oom_score_before = file.read()
+    _set_oom_score(_OOM_SCORE)
+
+
+def _set_oom_score(score: bytes) -> None:
     with suppress(OSError):  # A sandbox may forbid it. Then the kernel decides itself.
         fileno = os.open("/proc/self/oom_score_adj", os.O_WRONLY)
         try:
-            os.write(fileno, _OOM_SCORE)
+            os.write(fileno, score)
         finally:
             os.close(fileno)
 

@@ -5,6 +5,7 @@ Invariants:
    time.
 2. A blob is searched on this node, then on its holder, then in the store. A node that moves a blob first saves it in
    the store. So a blob that is in none of these places is lost. Those of calls are never in the store.
+3. A `PendingFile` is written before anybody gets it, except for the job that is its only reader.
 """
 
 import asyncio
@@ -24,7 +25,7 @@ from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.blob_messages import AskBlob, BlobAt
 from meshflow.protocol.client_messages import PendingResult, Watched
 from meshflow.protocol.effects import Send
-from meshflow.protocol.jobs import Job
+from meshflow.protocol.jobs import DagJob, Job
 from meshflow.protocol.keys import is_persistent, part_of, value_key
 from meshflow.protocol.member import Status
 from meshflow.protocol.records import Value
@@ -36,6 +37,7 @@ from meshflow.system.memory_file import MemoryFile, write_memory_file
 from meshflow.values import handover
 from meshflow.values.exchange import Exchange
 from meshflow.values.large_values import Callback, LargeValues
+from meshflow.values.pending_file import PendingFile
 from meshflow.values.shelf import Shelf
 from meshflow.values.stored_values import Found, StoredValues, StoreProxy
 from meshflow.values.ticket_port import AT_ONCE
@@ -47,6 +49,8 @@ _MAX_AHEAD = 256
 
 _ANNOUNCE_S = 1.0
 """The announcement of a result is repeated at this interval, for clients that begin to wait later."""
+
+_NOT_WRITTEN = Refused("the process that held it was killed, or had no memory for its file")
 
 _CLIENT = "client"
 """In place of the host of a client, to which nobody connects."""
@@ -89,6 +93,8 @@ class Blobs:
         """Exchanges blobs with other nodes."""
         proxy = StoreProxy(node, self.exchange, loop)
         self._stored = StoredValues(node, storage, large, proxy, shelf, transport.max_message_bytes - MARGIN_BYTES)
+        self._pending: dict[str, tuple[RunId, PendingFile]] = {}
+        """The results that go to the shelf if they are written."""
         self._fetches: dict[str, _Fetch] = {}
         self._waiting: deque[_Fetch] = deque()
         self._ahead: deque[_Fetch] = deque(maxlen=_MAX_AHEAD)
@@ -115,11 +121,18 @@ class Blobs:
                 then(MissingInputs(tuple(gone), problem) if gone or problem else files)
 
         for key, value in list(wanted.items()):
-            local = self.find(key)
+            local = self._pending_input(job, key) if key in self._pending else self.find(key)
             if local is not None:
                 fetched(key, local)
             else:
                 self._fetch_input(job.attempt.run, value, partial(fetched, key))
+
+    def _pending_input(self, job: Job, key: str) -> PendingFile | None:
+        """The file, if the job may get its original instead."""
+        _, file = self._pending[key]
+        is_sole = isinstance(job, DagJob) and job.directives.sole_input == key
+        is_used_once = [value.blob for value in job.blobs].count(key) == 1
+        return file if is_sole and is_used_once and not (file.is_requested or file.has_had_reader) else None
 
     def hand_over(self, run: RunId, value: Value, inbox: NodeId, then: Callable[[str], None]) -> None:
         """Pass data of a run to a task process, if it exists. `then` gets the reason for a failure, or nothing."""
@@ -150,6 +163,13 @@ class Blobs:
     ) -> None:
         """Keep the result of an attempt. `then` gets its key, or the reason why it could not be kept."""
         run, key = attempt.run, value_key(attempt, persist=persist)
+        if isinstance(result, PendingFile) and not result.is_complete:
+            if persist or must_store or result.is_requested or not self._has_room_for_pending(len(result)):
+                save = partial(self.save_result, attempt, result, then, persist=persist, must_store=must_store)
+                result.write(lambda: save() if result.is_complete else then(_NOT_WRITTEN))
+            else:
+                then(self.keep(run, key, result))
+            return
         try:
             memory_file = result if isinstance(result, MemoryFile) else write_memory_file([result])
             if (persist or must_store or self._shelf.is_full) and not is_calls(run):
@@ -161,9 +181,38 @@ class Blobs:
         except OSError as problem:
             then(Refused(str(problem)))
             return
-        self._shelf.put(run, key, memory_file)
-        value = Value(b"", key, len(memory_file), self._transport.me)
-        self._shelf.call_after_spill(partial(then, value))
+        self._shelf.call_after_spill(partial(then, self.keep(run, key, memory_file)))
+
+    def keep(self, run: RunId, key: str, file: MemoryFile) -> Value:
+        """Keep a result on this node at once."""
+        if isinstance(file, PendingFile) and not file.is_complete:
+            self._pending[key] = (run, file)
+            file.when_ended(partial(self._on_writer_ended, key))
+        else:
+            self._shelf.put(run, key, file)
+        return Value(b"", key, len(file), self._transport.me)
+
+    def _has_room_for_pending(self, size_bytes: int) -> bool:
+        """Inputs of running tasks need no room, as on the shelf."""
+        waiting = [file for _, file in self._pending.values() if file.is_requested or not file.has_had_reader]
+        return self._shelf.has_room_for(size_bytes + sum(map(len, waiting)))
+
+    def _on_writer_ended(self, key: str) -> None:
+        if key not in self._pending:  # It was dropped.
+            return
+        run, file = self._pending.pop(key)
+        if file.is_complete:
+            self._shelf.put(run, key, file)
+        else:
+            log_problem(f"the large value {key!r} is lost: {_NOT_WRITTEN.reason}")
+
+    def _pending_file(self, key: str) -> PendingFile | None:
+        """The file that must be written before this blob, or part of a blob, can be found."""
+        if not self._pending:
+            return None
+        part = part_of(key)
+        found = self._pending.get(key if part is None else part.key)
+        return None if found is None else found[1]
 
     def put_all_into_store(self, run: RunId, keys: Sequence[str], then: Callable[[], None]) -> None:
         """Save the local ones of these blobs in the store, one after the other, then call `then`."""
@@ -186,6 +235,10 @@ class Blobs:
     def drop(self, run: RunId, keys: tuple[str, ...]) -> None:
         """Remove blobs that are no longer needed; empty: all blobs of the run."""
         self._shelf.drop(run, keys)
+        for key, (its_run, file) in list(self._pending.items()):
+            if key in keys or (not keys and its_run == run):
+                del self._pending[key]
+                file.end_writer()
         self.exchange.abandon(run, keys or self._fetches)
         for fetch in [each for each in self._ahead if each.run == run and (not keys or each.value.blob in keys)]:
             self._ahead.remove(fetch)
@@ -233,8 +286,8 @@ class Blobs:
 
     def fetch_for_peer(self, run: RunId, key: str, holder: NodeId, then: Callable[[MemoryFile | None], None]) -> None:
         """Fetch a blob for another node, if this node has the store but not the blob: from its holder, or from the
-        store."""
-        if self._node.membership.me.has_store:
+        store. Or let its writer on this node write it."""
+        if self._node.membership.me.has_store or self._pending_file(key) is not None:
             value = Value(b"", key, _AT_ONCE_BYTES, holder)  # The request does not contain the size.
             self._fetch(run, value, lambda found: then(found if isinstance(found, MemoryFile) else None))
         else:
@@ -242,6 +295,10 @@ class Blobs:
 
     def put_into_store(self, run: RunId, key: str, then: Callable[[bool], object]) -> None:
         """Save a blob in the store, if it is local; `then` gets whether this succeeded."""
+        pending = self._pending_file(key)
+        if pending is not None:
+            pending.write(partial(self.put_into_store, run, key, then))
+            return
         try:
             self._store(run, key, lambda saved: then(isinstance(saved, Value)))
         except OSError as problem:
@@ -300,6 +357,10 @@ class Blobs:
         self._fetch(run, value, fetched)
 
     def _fetch(self, run: RunId, value: Value, then: Callable[[Found], None]) -> None:
+        pending = self._pending_file(value.blob)
+        if pending is not None:
+            pending.write(lambda: then(self.find(value.blob)))
+            return
         fetch = self._fetches.get(value.blob)
         if fetch is None:
             fetch = self._fetches[value.blob] = _Fetch(run, value)

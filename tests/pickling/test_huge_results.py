@@ -6,6 +6,7 @@ import signal
 import warnings
 import weakref
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -15,7 +16,8 @@ import pytest
 from meshflow.pickling import buffers, pickler
 from meshflow.pickling.buffers import HUGE_BYTES, BorrowedValue, LazyFile, MovingFile
 from meshflow.system.memory_file import MemoryFile, write_memory_file
-from meshflow.system.move import Move
+from meshflow.system.move import Move, back_up
+from meshflow.system.process_tree import is_writer, raise_oom_score
 
 pytestmark = pytest.mark.slow
 
@@ -27,8 +29,14 @@ def begun(pieces: Sequence[bytes | memoryview], value: object = None) -> tuple[M
     return file.part(0, sum(map(len, pieces))), Move(file.fileno, pieces, value)
 
 
-def children() -> set[int]:
-    return set(map(int, Path(f"/proc/self/task/{os.getpid()}/children").read_text().split()))
+def writers(file: MemoryFile) -> list[int]:
+    """The processes that wait to fill this file."""
+    found = []
+    for pid in filter(is_writer, map(int, filter(str.isdigit, os.listdir("/proc")))):
+        with suppress(OSError):
+            if os.path.samestat(os.stat(f"/proc/{pid}/fd/{file.fileno}"), os.fstat(file.fileno)):
+                found.append(pid)
+    return found
 
 
 @pytest.mark.parametrize("kind", [np.array, bytes, bytearray])
@@ -47,9 +55,9 @@ def test_overlapping_pieces_are_copied_and_held_views_stay_intact(kind: Any, is_
 
 
 def test_array_is_moved_without_fork() -> None:
-    before, array = children(), np.ones(2 * MB)
-    _, move = begun([memoryview(array[5:]).cast("B")], {"array": array})
-    assert children() == before
+    array = np.ones(2 * MB)
+    file, move = begun([memoryview(array[5:]).cast("B")], {"array": array})
+    assert not writers(file)
     move.finish()
 
 
@@ -78,13 +86,36 @@ def test_file_has_data_as_of_start_of_move(memory: str) -> None:
 
 
 def test_killed_copy_process_raises_memory_error() -> None:
-    before = children()
-    _, move = begun([memoryview(bytearray(9 * MB))])
-    (pid,) = children() - before
+    file, move = begun([memoryview(bytearray(9 * MB))])
+    (pid,) = writers(file)
     os.kill(pid, signal.SIGKILL)
     with pytest.raises(MemoryError, match="was killed"):
         move.finish()
-    assert children() == before
+    assert not writers(file)
+
+
+def test_writer_is_a_less_likely_victim_of_low_memory_than_its_task() -> None:
+    own = Path("/proc/self/oom_score_adj")
+    before = own.read_text()
+    data = bytearray(9 * MB)
+    file = write_memory_file([])
+    raise_oom_score()
+    try:
+        writer = back_up(file.fileno, [memoryview(data)])
+    finally:
+        own.write_text(before)
+    assert writer is not None
+    with writer.channel, writer.waiting:
+        (pid,) = writers(file)
+        assert int(Path(f"/proc/{pid}/oom_score_adj").read_text()) == int(before)
+
+
+@pytest.mark.parametrize("flags", [mmap.MAP_SHARED, mmap.MAP_PRIVATE])
+def test_mapped_file_gets_no_backup_by_fork(tmp_path: Path, flags: int) -> None:
+    (tmp_path / "data").write_bytes(bytes(9 * MB))
+    file = write_memory_file([])
+    with open(tmp_path / "data", "r+b") as data, mmap.mmap(data.fileno(), 0, flags) as mapped:
+        assert back_up(file.fileno, [memoryview(mapped)]) is None
 
 
 def test_a_huge_result_is_passed_on_in_its_file_until_it_is_changed() -> None:

@@ -51,13 +51,17 @@ def test_arrays_arrive_as_from_a_file(make) -> None:
     assert np.array_equal(found, expected)
 
 
-@pytest.mark.parametrize("kind", ["array", "table"])
+@pytest.mark.parametrize("kind", ["array", "table", "slice", "times"])
 def test_memory_that_nothing_else_uses_is_not_copied(kind: str) -> None:
     wrap = pytest.importorskip("pandas").DataFrame if kind == "table" else np.asarray
     addresses = []
 
     def make():
         value = wrap(image()) + 1.0
+        if kind == "slice":
+            value = value[3:-5]
+        elif kind == "times":
+            value = value.astype("datetime64[s]")
         addresses.append(np.asarray(value).ctypes.data)
         return value
 

@@ -27,6 +27,7 @@ from meshflow.protocol.requests import GetBlob, Request, WriteOutput
 from meshflow.system import linux
 from meshflow.system.memory_file import MemoryFile
 from meshflow.tasks.python_task import PythonTask
+from meshflow.values.pending_file import PendingFile
 from tests.patience import PATIENCE_S
 
 WORKFLOW = RunId("0123456789abcdef01234567")
@@ -96,7 +97,9 @@ class SupervisorBench:
 
     def finished(self, finished: Finished, result: MemoryFile | None = None, *, persist: bool = False) -> None:
         """Heard from the executor."""
-        if result is not None:
+        if isinstance(result, PendingFile) and not result.is_complete:
+            self.files[finished.attempt] = result
+        elif result is not None:
             self.files[finished.attempt] = result
             finished = replace(finished, value=Value(result.flatten(), size_bytes=len(result)))
         assert finished.attempt not in self.ends, "finished twice"
@@ -224,6 +227,15 @@ class SupervisorBench:
     def run(self, task: Callable[..., object] | BaseTask, **options: Any) -> Finished:
         """Start a task and wait for its end."""
         return self.end(self.start(task, **options))
+
+    def large_result(self, attempt: Attempt) -> MultiTaskData:
+        """The content of the file of an attempt, which is first written if necessary."""
+        self.end(attempt)
+        file = self.files[attempt]
+        if isinstance(file, PendingFile):
+            file.write(self._news.set)
+            self.until(lambda: file.is_complete)
+        return load_data(file)
 
     def still_works(self) -> bool:
         """Whether the next task runs."""

@@ -13,6 +13,7 @@ from meshflow.core.run.grouping import packs_of
 from meshflow.core.run.job_builder import JobBuilder
 from meshflow.ids import NO_NODE, NodeId
 from meshflow.protocol.attempts import Attempt
+from meshflow.protocol.directives import FORK_BYTES
 from meshflow.protocol.jobs import ChainJob, DagJob, Input, SingleJob
 from meshflow.protocol.member import Member
 from meshflow.protocol.records import RunRecord
@@ -91,8 +92,25 @@ class JobFactory:
         number = max(self._run.attempts[task], self._abandoned.get(task, 0)) + 1
         attempt = Attempt(self._log.run, task, number, self._log.epoch)
         job = self._builder.job(attempt, inputs, is_probe=self._probes.is_due(task))
+        for item in inputs if self._run.held else ():
+            if item.value.size_bytes >= FORK_BYTES:
+                job = replace(job, directives=replace(job.directives, sole_input=self._sole_input(task)))
+                break
         grade = self._fits.refused_grade(requirements(job.queue, job.needs), job.profile, self._to)
         return replace(job, refused_grade=grade) if grade else job
+
+    def _sole_input(self, task: int) -> str:
+        """The blob of the largest input that no other task waits for; empty: there is none."""
+        run = self._run
+        if run.tasks.shapes[task].splits is not None:  # Its rows are parts of the input's file.
+            return ""
+        values = []
+        own_map = run.mapped_name(task)
+        for producer in run.producers(task):
+            consumers = run.first_consumers(producer, 3)  # the task, its map, and any other
+            if producer in run.held and [each for each in consumers if run.tasks.names[each] != own_map] == [task]:
+                values.append(run.held[producer])
+        return max(values, key=lambda value: value.size_bytes).blob if values else ""
 
     def _chain(self, first: SingleJob, candidates: Sequence[int], members: Mapping[NodeId, Member]) -> ChainJob | None:
         """The chain with as many of the `candidates` as the node should get now; None: it should get none."""

@@ -11,7 +11,7 @@ Invariants:
    process unchanged. Otherwise, or if a task takes long, the remaining tasks are returned, as if they had never been
    sent.
 3. Until the end of the previous task is known, or the run stops, the task has not started in the log.
-4. The node gets a copy of every result before the next task starts. So a completed result survives a crash of its
+4. The node gets a backup of every result before the next task starts. So a completed result survives a crash of its
    reader, and each attempt gets the same input, whatever an earlier attempt has done to it.
 """
 

@@ -50,6 +50,8 @@ class RunTask(Struct):
     """The time that the node gives a task between SIGTERM and SIGKILL."""
     room_bytes: int = 0
     """For a chain: the total size of the large results after which it may continue. The node keeps these at once."""
+    original: str = ""
+    """The blob of the input that the process has kept from its previous task. No file comes for it."""
 
 
 class Reply(Struct):
@@ -84,7 +86,8 @@ class TaskEnded(Struct):
     rows: tuple[Value, ...] | None = None
     """The input of each instance of a mapped task. None: this is not a mapped task."""
     file_bytes: int = 0
-    """The size of the file with the value, or with rows. It was sent before over the job queue, with this number."""
+    """The size of the file with the value, or with rows. It was sent before over the job queue, with this number.
+    A second descriptor there is the channel of a writer that fills the file on request."""
     files: dict[str, int] = field(default_factory=dict)
     """The sizes of this task's files on this host, by their declared names."""
     usage: Usage | None = None

@@ -19,7 +19,7 @@ Invariants:
    running on purpose. If it has died or was killed, its orphans are killed before its end is reported. A mark in the
    environment, which child processes inherit, shows to which process a program belongs. Without this mark, the session
    or the order of events must decide, and in case of doubt it is killed. A process with the mark `SPARED` is waited
-   for.
+   for. The writer of a result (`system/move.py`) belongs to no task, and continues.
 3. Only the fork server sends signals to task processes, because only it knows which of them still exist. Until it has
    read the exit status of a process, no other process can have the same id.
 """
@@ -331,7 +331,8 @@ class ForkServer:
 
     def _orphans(self, table: Mapping[int, list[int]]) -> list[int]:
         children = table.get(self._me, ())
-        return [pid for pid in children if pid not in self._numbers and pid not in self._spared]
+        found = [pid for pid in children if pid not in self._numbers and pid not in self._spared]
+        return [pid for pid in found if not process_tree.is_writer(pid)]
 
     def _kill_orphans(self, died: Sequence[int]) -> None:
         """Kill the orphans of the processes that have died, and orphans that may belong to them. Returns when these and

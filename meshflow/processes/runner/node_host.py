@@ -12,8 +12,8 @@ from meshflow.models.task import BaseTask
 from meshflow.models.task_data import MultiTaskData
 from meshflow.packing.datasets import dump_data
 from meshflow.processes.runner import limited, task_folders
-from meshflow.processes.runner.chains import Chain
 from meshflow.processes.runner.node_link import NodeLink, TaskClient
+from meshflow.processes.runner.passing import ResultPassing
 from meshflow.processes.runner.reset import ProcessState
 from meshflow.protocol.jobs import SingleJob
 from meshflow.protocol.needs import NO_NEEDS
@@ -34,7 +34,8 @@ class NodeHost(RecordingHost, frozen=False, kw_only=True):
     link: NodeLink
     cells: memoryview | list[int]
     process_state: ProcessState
-    chain: Chain | None
+    passing: ResultPassing | None
+    """None: no result stays in this process."""
 
     options: JobOptions | None = None
     """Those of the task, as soon as its own code has begun."""
@@ -64,10 +65,10 @@ class NodeHost(RecordingHost, frozen=False, kw_only=True):
         return task_folders.check_attempt(record)
 
     def dump(self, attempt: TaskAttempt, result: MultiTaskData) -> bytes | MemoryFile:
-        """The pickled result. It is empty if the chain keeps it for its next task."""
+        """The pickled result. It is empty if the process keeps it for its next task."""
         keep = None
-        if self.chain and self.chain.has_next and not (self.is_cached or attempt.job.persist or self.caller):
-            keep = partial(self.chain.keep, attempt, result)
+        if self.passing is not None and not (self.is_cached or self.caller):
+            keep = partial(self.passing.keep, attempt, result)
         return dump_data(result, move_to=partial(self.link.result_file, attempt.job), keep=keep)
 
     def is_interrupted(self) -> bool:

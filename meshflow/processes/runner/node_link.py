@@ -64,6 +64,7 @@ from meshflow.sources import importer
 from meshflow.store.base import perform_steps
 from meshflow.system import packet_queue
 from meshflow.system.memory_file import MemoryFile
+from meshflow.system.move import Writer
 from meshflow.system.shared_progress import Progress
 from meshflow.values import handover
 from meshflow.volumes.fence import fence
@@ -138,6 +139,14 @@ class NodeLink:
         """Whether another task waits for this process, or arrives within this time."""
         return bool(select.select([self._jobs], [], [], wait_s)[0])
 
+    def await_task(self, unless: socket.socket) -> bool:
+        """Wait until a task arrives, or the socket becomes readable. Returns whether a task has arrived."""
+        poll = select.poll()
+        poll.register(self._jobs, select.POLLIN)
+        poll.register(unless, select.POLLIN)
+        poll.poll()
+        return self.has_task()
+
     def complete(self, value: bytes, started_at: float, ended_at: float) -> None:
         """Note that the running task of a pack completed; the next one begins with `begin`, or `flush_results`
         follows."""
@@ -157,14 +166,17 @@ class NodeLink:
         with self._lock:
             self._send(imported)
 
-    def end(self, ended: TaskEnded, value: MemoryFile | None = None) -> bool:
+    def end(self, ended: TaskEnded, value: MemoryFile | None = None, writer: Writer | None = None) -> bool:
         """Report the end of the task, which can send no requests afterwards. `value` is its result if that is large.
-        Returns whether its chain continues."""
+        With a `writer`, that file is still empty. Returns whether its chain continues."""
         if value is not None:
+            filenos = [value.fileno] if writer is None else [value.fileno, writer.channel.fileno()]
             try:
-                packet_queue.send(self._jobs, ended.number, b"", (value.fileno,))
+                packet_queue.send(self._jobs, ended.number, b"", filenos)
                 ended = replace(ended, file_bytes=len(value))
             except OSError as problem:  # Too many descriptors are on their way.
+                if writer is not None:
+                    writer.finish()
                 if ended.rows is None:
                     ended = replace(ended, value=value.flatten(), continues=False)
                 else:

@@ -53,6 +53,7 @@ from meshflow.processes.runner.import_log import ImportLog
 from meshflow.processes.runner.node_host import NodeHost
 from meshflow.processes.runner.node_link import NodeLink, TaskClient
 from meshflow.processes.runner.open_files import OpenFiles
+from meshflow.processes.runner.passing import ResultPassing
 from meshflow.processes.runner.reset import ProcessState
 from meshflow.processes.runner.taint import Taint
 from meshflow.protocol.jobs import (
@@ -170,6 +171,7 @@ class TaskRunner:
     def attach(self, link: NodeLink, progress: Progress) -> None:
         """From now on, run the tasks that arrive over this link, in this process."""
         self._link = link
+        self._passing = ResultPassing(link)
         self._cells, task_context.progress_cells = progress.cells, progress.reported
         self._pid = os.getpid()
         self._state.begin()
@@ -178,7 +180,7 @@ class TaskRunner:
     def detach(self) -> None:
         """Release the link and its shared memory, which each forked process would otherwise have to do."""
         task_context.progress_cells = [0.0] * 3
-        del self._link, self._cells
+        del self._link, self._passing, self._cells
 
     def serve(self) -> bool:
         """Run the arriving tasks until the node closes the connection. Returns whether there were any.
@@ -188,14 +190,18 @@ class TaskRunner:
         """
         frame = None
         for frame, files in self._link.tasks():
-            if not self._accept(frame):
+            job: Job | None = frame.job
+            if frame.original or self._passing.content:
+                job = self._passing.bind(frame.job, frame.original)
+            if not self._accept(frame) or job is None:
+                self._passing.content = b""
                 self._link.refuse(frame.number)
                 continue
             self._meter, misfit.began_at = Meter(), wall_clock()
             self._import_log.profile = misfit.profile = frame.job.profile
             if (folders := frame.job.folders if isinstance(frame.job, DagJob) else ()) or run_folders.active:
                 task_folders.begin_job(folders, self._link)
-            is_last = self._run_job(frame.number, frame.job, files, frame.room_bytes)
+            is_last = self._run_job(frame.number, job, files, frame.room_bytes)
             if folders:
                 task_folders.end_job(self._link)
             del files  # Release large values before the next job.
@@ -203,6 +209,8 @@ class TaskRunner:
                 self._link.wait_for_close()
                 break
             self._state.restore()
+            if self._passing.content:
+                self._passing.await_job()
         return frame is not None
 
     def warm_up(self, packet: bytes) -> None:
@@ -233,7 +241,7 @@ class TaskRunner:
             case TaskJob() | InstanceJob() if job.directives.is_unbuilt:
                 end = self._run_unbuilt(job, number, files)
             case TaskJob() | InstanceJob():
-                end = self._run(job, job.name, number, files)
+                end = self._run(job, job.name, number, files, may_keep=True)
             case PackJob():
                 return self._run_pack(number, job)
             case ChainJob():
@@ -246,13 +254,8 @@ class TaskRunner:
                 end = self._run_calls(partial(self._lease, job))
             case _:
                 assert_never(job)
-        return self._report(number, end)
-
-    def _report(self, number: int, end: TimedEnd) -> bool:
-        """Send an end in a frame of its own. Returns whether the process can take no further job."""
-        ended, value = end_frame(number, end)
-        self._link.end(ended, value)
-        return ended.is_last
+        self._passing.report(number, end)
+        return end.is_last
 
     # --- packs and chains ---
 
@@ -263,13 +266,15 @@ class TaskRunner:
             end = run(job, name, number, {})
             if not end.is_last and (value := plain_value(end.ended)) is not None:
                 complete(value, end.started_at, end.ended_at)
-            elif self._report(number, end):
+                continue
+            self._passing.report(number, end)
+            if end.is_last:
                 return True
         return False
 
     def _run_chain(self, first: int, chain: ChainJob, files: _Files, room_bytes: int) -> bool:
-        running = Chain(chain, first, room_bytes, self._link, self._cells)
-        run_task = partial(self._run, files=files, chain=running)
+        running = Chain(chain, first, room_bytes, self._link, self._passing, self._cells)
+        run_task = partial(self._run, files=files, may_keep=True)
         return running.run(self._each_task(first, chain), run_task, self._restart_meter)
 
     def _restart_meter(self) -> None:
@@ -309,14 +314,14 @@ class TaskRunner:
 
     # --- tasks ---
 
-    def _run(self, job: SingleJob, name: str, number: int, files: _Files, chain: Chain | None = None) -> TimedEnd:
+    def _run(self, job: SingleJob, name: str, number: int, files: _Files, may_keep: bool = False) -> TimedEnd:
         """Run the task `name` of a job."""
         started_at = wall_clock()
         client = TaskClient(self._link, number)
         host = None
         error_text = ""
         try:
-            host = self._host(job, client, number, files, chain)
+            host = self._host(job, client, number, files, may_keep)
             ended = self._attempt(pipeline.load(job, host, name), host)
         except BaseException as exc:
             ended = self._failure(exc, host, is_called=job.called is not None)
@@ -346,7 +351,7 @@ class TaskRunner:
             spare.settle(keep=not is_last and self._link.has_task())
         return TimedEnd(ended, started_at, ended_at, is_last, client.has_signalled)
 
-    def _host(self, job: SingleJob, client: TaskClient, number: int, files: _Files, chain: Chain | None) -> NodeHost:
+    def _host(self, job: SingleJob, client: TaskClient, number: int, files: _Files, may_keep: bool) -> NodeHost:
         digest = job.payload
         if digest not in self._bundles:
             self._bundles[digest] = bundles.Bundle(self._codes[digest])
@@ -359,13 +364,13 @@ class TaskRunner:
             signal=TaskSignal(client, self._dag_name),
             node_name=self._node_name,
             files=files,
-            passed=b"" if chain is None else chain.passed,
+            passed=self._passing.content,
             client=client,
             number=number,
             link=self._link,
             cells=self._cells,
             process_state=self._state,
-            chain=chain,
+            passing=self._passing if may_keep else None,
         )
 
     def _attempt(self, attempt: TaskAttempt, host: NodeHost) -> AttemptEnd:

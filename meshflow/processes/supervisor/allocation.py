@@ -19,6 +19,7 @@ from meshflow.protocol.needs import NO_NEEDS
 from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.system.error_analysis import classify_error
 from meshflow.system.usage import ProcessClock
+from meshflow.values.pending_file import PendingFile
 
 _TRANSIENT = (
     errno.EMFILE,
@@ -51,9 +52,14 @@ class Allocator:
     """The jobs, and the processes that run them."""
 
     def __init__(
-        self, loop: asyncio.AbstractEventLoop, pool: Pool, refuse: Callable[[Assignment, Outcome], None]
+        self,
+        loop: asyncio.AbstractEventLoop,
+        pool: Pool,
+        refuse: Callable[[Assignment, Outcome], None],
+        hand_back: Callable[[Assignment], None],
     ) -> None:
-        """`refuse` is called with each job that cannot start, and the reason."""
+        """`refuse` is called with each job that cannot start, and the reason; `hand_back` with each job whose input
+        was lost."""
         self.waiting: deque[Assignment] = deque()
         """The jobs that no process has."""
         self.busy: dict[int, TaskProcess] = {}
@@ -62,6 +68,7 @@ class Allocator:
         self._loop = loop
         self._pool = pool
         self._refuse = refuse
+        self._hand_back = hand_back
         self._slots: float = math.inf
         self._checked: object = None
         """The dag run and the tenant of the last job. Whether packages have changed is checked once for each."""
@@ -121,13 +128,20 @@ class Allocator:
             if longest is not None and len(longest.assignments) > 1 and not longest.is_alone:
                 self.recall(longest)
         while self.waiting:
-            assignment, process = self.waiting[0], None
-            if not assignment.is_prepared:  # A build may take an hour.
-                assignment = next((each for each in self.waiting if each.is_prepared), assignment)
-                if not assignment.is_prepared:
-                    return
+            for assignment in self.waiting:
+                if assignment.is_prepared and not assignment.awaits_input:  # A build may take an hour.
+                    break
+            else:
+                return
+            process = None
+            pending = assignment.pending_input if assignment.files else None
             try:
-                process = self._next_process(assignment)
+                process = self._next_process(assignment, pending)
+                if pending is not None and (process is None or process.original is not pending):
+                    if process is not None and process.number not in self.busy:
+                        self._pool.release(process)
+                    self._await_input(assignment, pending)
+                    continue
                 if process is None:
                     return
                 self.busy[process.number] = process
@@ -141,6 +155,19 @@ class Allocator:
                 summary = f"the task process could not be {step}: {problem}"
                 self._refuse(assignment, Outcome(Cause.CRASHED, summary, error=classify_error(problem)))
             self.waiting.remove(assignment)
+
+    def _await_input(self, assignment: Assignment, file: PendingFile) -> None:
+        """Let a job wait for the file of its input, because it cannot have the original."""
+
+        def ended() -> None:
+            assignment.awaits_input = False
+            if not file.is_complete and assignment in self.waiting:
+                self.waiting.remove(assignment)
+                self._hand_back(assignment)
+            self.place()
+
+        assignment.awaits_input = True
+        file.write(ended)
 
     def note_split(self, process: TaskProcess, row_count: int) -> None:
         """A process has split the list of a map."""
@@ -177,7 +204,7 @@ class Allocator:
             process.is_alone = False
             self.place()
 
-    def _next_process(self, assignment: Assignment) -> TaskProcess | None:
+    def _next_process(self, assignment: Assignment, original: PendingFile | None) -> TaskProcess | None:
         """The process for the next job: an idle one, a new one, or the one of its tenant with the fewest jobs. None:
         this job and all behind it wait. Otherwise, a run with many jobs would keep other runs from starting.
 
@@ -195,7 +222,7 @@ class Allocator:
             if needs == NO_NEEDS and (only := self._sole_process(run)) is not None:
                 return only
             is_possible = not self.shortage.is_active or self._pool.has_idle(run)
-            return self._pool.acquire(run, assignment.profile, needs) if is_possible else None
+            return self._pool.acquire(run, assignment.profile, needs, original) if is_possible else None
         if len(self.busy) > self._slots:
             return None
         next_process, count = None, _MAX_QUEUED + 1

@@ -11,6 +11,7 @@ from meshflow.protocol.profile import NO_PROFILE, Interpreter, Profile, profile_
 from meshflow.protocol.structs import Struct, field, replace
 from meshflow.system.host_resources import THREAD_VARIABLES
 from meshflow.system.memory_file import MemoryFile
+from meshflow.values.pending_file import PendingFile
 
 WARM = "warm:"
 """The beginning of a tenant that warm runs share."""
@@ -55,6 +56,8 @@ class Assignment(Struct, frozen=False, eq=False):
     """None: there is no time limit, or it has not started."""
     is_prepared: bool = True
     """False: it waits until its Python is chosen, or its environment is made."""
+    awaits_input: bool = False
+    """Whether it waits until its `pending_input` is written."""
     interpreter: Interpreter | None = None
     printed_bytes: int = 0
     """What the build of its environment has written to its standard error."""
@@ -95,6 +98,12 @@ class Assignment(Struct, frozen=False, eq=False):
             return tenant
         may_lend = bool(needs.units) and isinstance(self.job, DagJob) and self.job.directives.may_lend
         return RunId(f"{tenant} {needs.cpus} {needs.devices} {sorted(needs.units)} {may_lend}")
+
+    @property
+    def pending_input(self) -> PendingFile | None:
+        """The input whose file is not written. Only the process with the original can run the job."""
+        file = self.files.get(self.job.directives.sole_input) if isinstance(self.job, DagJob) else None
+        return file if isinstance(file, PendingFile) and not file.is_complete else None
 
     @property
     def attempt(self) -> Attempt:

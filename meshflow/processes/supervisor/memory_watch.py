@@ -21,6 +21,8 @@ class Running(NamedTuple):
 
     pid: int
     requested_bytes: int
+    shared_bytes: int = 0
+    """The size of an input whose pages a writer has too. Like an input in a file, it does not count."""
 
 
 class Victim(NamedTuple):
@@ -38,7 +40,7 @@ def find_victim(tasks: Sequence[Running], limit_bytes: int) -> Victim | None:
     trees = [process_tree.tree_of(task.pid) for task in tasks]
     if sum(map(_rough_bytes, trees)) <= limit_bytes:
         return None
-    used = list(map(_exact_bytes, trees))
+    used = [_exact_bytes(tree) - task.shared_bytes // 2 for tree, task in zip(trees, tasks, strict=True)]
     place = max(range(len(tasks)), key=lambda place: used[place] - tasks[place].requested_bytes)
     if sum(used) <= limit_bytes or used[place] <= tasks[place].requested_bytes:
         return None

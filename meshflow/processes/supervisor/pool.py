@@ -31,6 +31,7 @@ from meshflow.protocol.profile import NO_PROFILE, Profile
 from meshflow.protocol.structs import Struct
 from meshflow.system import host_resources, out_of_memory
 from meshflow.system.file_stamps import are_current
+from meshflow.values.pending_file import PendingFile
 
 _RETIRE_S = 5.0
 """The time, in seconds, for the exit handlers of modules that tasks have imported."""
@@ -193,17 +194,23 @@ class Pool:
                     self._retire(process, _RETIRE_S)
         return not others
 
-    def acquire(self, run: RunId, profile: Profile = NO_PROFILE, needs: Needs = NO_NEEDS) -> TaskProcess:
-        """A process for a job of the tenant `run`. The caller must return it with `release`.
+    def acquire(
+        self, run: RunId, profile: Profile = NO_PROFILE, needs: Needs = NO_NEEDS, original: PendingFile | None = None
+    ) -> TaskProcess:
+        """A process for a job of the tenant `run`. The caller must return it with `release`. Among idle ones, that
+        with this `original` is preferred.
 
         Raises:
             OSError: there is no process, and a new one cannot be created.
         """
         try:
-            for process in reversed(self._idle):
-                if process.run == run:
-                    self._idle.remove(process)
-                    return process
+            chosen = None
+            for process in self._idle:
+                if process.run == run and (chosen is None or process.original is original):
+                    chosen = process
+            if chosen is not None:
+                self._idle.remove(chosen)
+                return chosen
             server, self._expected = self._servers.server_for(profile), profile
             ready = self._ready_of(server)
             process = ready[0] if ready else self._spawn(server)

@@ -69,6 +69,7 @@ from meshflow.protocol.structs import replace
 from meshflow.protocol.task_calls import CALL
 from meshflow.system.error_analysis import classify_error, exit_error, with_error_output
 from meshflow.system.memory_file import MemoryFile
+from meshflow.values.pending_file import PendingFile
 
 _DISCONNECT_S = 1.0
 """The time between the end of a connection and the end of its process, in seconds. Normally the process ends at
@@ -133,7 +134,7 @@ class Supervisor:
         self._loop = loop
         self._events = events
         self._pool = Pool(settings, node_name, loop, self)
-        self._allocator = Allocator(loop, self._pool, self._refuse)
+        self._allocator = Allocator(loop, self._pool, self._refuse, self.hand_back)
         self.preparation = Preparation(settings.environments, loop, self._allocator, self)
         self._jobs: dict[Attempt, Assignment] = {}
         """The jobs that were started and have not finished."""
@@ -305,7 +306,9 @@ class Supervisor:
             return
         from meshflow.processes.supervisor.memory_watch import Running, find_victim  # A node starts without it.
 
-        tasks = [Running(self._pool.process_id(each), head.job.needs.memory_bytes) for each, head in busy]
+        tasks = [
+            Running(self._pool.process_id(each), head.job.needs.memory_bytes, each.shared_bytes) for each, head in busy
+        ]
         if (victim := find_victim(tasks, limit_bytes)) is not None:
             process, head = busy[victim.place]
             outcome = Outcome(Cause.OUT_OF_MEMORY, victim.reason)
@@ -562,6 +565,8 @@ class Supervisor:
         if head.timeout is not None and head.ended_count + 1 == len(head.attempts):
             head.timeout.cancel()
         process.ended()
+        if isinstance(large, PendingFile):
+            process.note_original(large, continues=ended.continues)
         if ended.rows:
             self._allocator.note_split(process, len(ended.rows))
         value, times = Value(ended.value, size_bytes=len(ended.value)), (ended.started_at, ended.ended_at)

@@ -13,6 +13,7 @@ import asyncio
 import fcntl
 import os
 import socket
+import stat
 from collections import deque
 from contextlib import ExitStack, suppress
 from typing import Protocol
@@ -37,15 +38,15 @@ from meshflow.processes.ipc.frames import (
 from meshflow.processes.supervisor.assignment import WARM, Assignment
 from meshflow.processes.supervisor.capture import Capture
 from meshflow.protocol.attempts import Attempt
-from meshflow.protocol.jobs import ChainJob, GroupJob
+from meshflow.protocol.jobs import ChainJob, DagJob, GroupJob
 from meshflow.protocol.needs import Unit
 from meshflow.protocol.outcomes import Outcome
 from meshflow.protocol.requests import WriteOutput
-from meshflow.system import linux
 from meshflow.system.memory_file import MemoryFile
 from meshflow.system.packet_queue import JobQueue
 from meshflow.system.process_tree import unread_bytes
 from meshflow.system.shared_progress import Progress
+from meshflow.values.pending_file import PendingFile
 
 _MAX_FRAME_BYTES = 1024 * 1024 * 1024
 """Twice the largest pickle that is sent in a frame (`payload.MAX_PAYLOAD_BYTES`). Large results come in files."""
@@ -69,8 +70,6 @@ work."""
 
 _ASKING_S = 0.2
 """No messages wait for this time after a request, because the next tasks will wait for answers too."""
-
-_SEALS = linux.F_SEAL_SEAL | linux.F_SEAL_SHRINK | linux.F_SEAL_GROW | linux.F_SEAL_WRITE
 
 _MAX_WARM_CODES = 256
 """A process of warm runs keeps no more pickles of code. Each run with other arguments brings new ones."""
@@ -106,6 +105,10 @@ class TaskProcess:
     """Whether it was told to end because others need its devices."""
     oom_bytes = 0
     """The memory that it had when it was killed for lack of memory; 0: it was not."""
+    original: PendingFile | None = None
+    """The last result of this process, which it keeps in its memory until its next job."""
+    shared_bytes = 0
+    """The size of the running task's input, if a writer has the same pages."""
 
     hardware: tuple[str | Unit, ...] = ()
     """The devices and units of its tenant."""
@@ -202,11 +205,37 @@ class TaskProcess:
         self._last_number += count
         self.task_count += count
         self.assignments.append(assignment)
+        if self.original is not None:
+            if assignment.pending_input is self.original:
+                self._note_reader(self.original, assignment)
+            else:
+                self.original.write()
+            self.original = None
         if len(self.assignments) == 1:
             self._begin(assignment)
         for place, attempt in enumerate(assignment.attempts if assignment.stopping else ()):
             if attempt in assignment.stopping:
                 self.send(StopRequest(number + place))
+
+    def note_original(self, file: PendingFile, *, continues: bool) -> None:
+        """The task that has just ended has left its result in the process. `continues`: its chain goes on."""
+
+        def forget() -> None:
+            if self.original is file:
+                self.original = None
+
+        if self.head is None:
+            self.original = file
+            file.when_ended(forget)
+        elif continues:
+            self._note_reader(file, self.head)
+        else:
+            file.write()
+
+    def _note_reader(self, file: PendingFile, reader: Assignment) -> None:
+        place = reader.ended_count
+        self.shared_bytes = len(file)
+        file.note_reader(lambda: self._is_connected and self.head is reader and reader.ended_count == place)
 
     def _put(self, number: int, assignment: Assignment) -> None:
         job, codes = assignment.job, assignment.codes
@@ -218,8 +247,13 @@ class TaskProcess:
         )
         if drops_code:
             new, new_bytes = dict(codes), sum(map(len, codes.values()))
-        places, filenos = locate_files(assignment.files) if assignment.files else (None, [])
-        frame = RunTask(number, job, new, drops_code, places, self._kill_grace_s, assignment.room_bytes)
+        files = assignment.files
+        original = ""
+        if files and assignment.pending_input is not None and isinstance(job, DagJob):
+            original = job.directives.sole_input
+            files = {key: file for key, file in files.items() if key != original}
+        places, filenos = locate_files(files) if files else (None, [])
+        frame = RunTask(number, job, new, drops_code, places, self._kill_grace_s, assignment.room_bytes, original)
         self._jobs.put(number, pack(frame), filenos)
         if drops_code:
             self._codes.clear()
@@ -260,6 +294,7 @@ class TaskProcess:
         """This number of tasks of the first job have ended. The process now runs the next task of this job, or the next
         job, which then becomes the first one."""
         self.has_ended_any = True
+        self.shared_bytes = 0
         head = self.assignments[0]
         head.ended_count += count
         if head.ended_count < len(head.attempts):
@@ -273,17 +308,19 @@ class TaskProcess:
     def large_value(self, ended: TaskEnded) -> MemoryFile:
         """The large result of a task that has ended. It is in a file that nobody can change any more, in a draft
         for the store, or in one that the process lends, and fills again when no other process has it
-        (`pickling/file_pool.py`).
+        (`pickling/file_pool.py`). Or it is a `PendingFile`.
 
         Raises:
             PeerError: there is no such file.
         """
         filenos = self._jobs.returned_files(ended.number)
+        if len(filenos) == 2 and stat.S_ISSOCK(os.fstat(filenos[1]).st_mode):
+            return PendingFile(MemoryFile(filenos[0], ended.file_bytes), socket.socket(fileno=filenos[1]), self._loop)
         files = [MemoryFile(fileno, ended.file_bytes) for fileno in filenos]  # Unused memory files close their files.
         try:
             if len(files) == 1 and os.fstat(filenos[0]).st_size >= ended.file_bytes:
                 if fcntl.fcntl(filenos[0], fcntl.F_GETFL) & os.O_ACCMODE != os.O_RDONLY:
-                    fcntl.fcntl(filenos[0], linux.F_ADD_SEALS, _SEALS)
+                    files[0].seal()
                 return files[0]
         except OSError as problem:
             raise PeerError(f"no file in memory: {problem}") from problem

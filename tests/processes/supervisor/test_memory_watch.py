@@ -73,3 +73,9 @@ def test_a_killed_program_has_run_out_of_memory_only_if_the_kernel_has_counted_i
     (tmp_path / "proc").mkdir()
     (tmp_path / "proc/vmstat").write_text(f"oom_kill {kill_count}\n")
     assert grant.is_out_of_memory(error) is expected
+
+
+def test_input_that_a_writer_shares_does_not_count(start: Callable[[str], int]) -> None:
+    pid = start(f"{HOLD}\nif not os.fork():\n os.fork() or os.read(0, 1)\n os._exit(0)\nos.wait()")
+    assert find_victim([Running(pid, 0)], 20 * MB) is not None
+    assert find_victim([Running(pid, 0, 60 * MB)], 20 * MB) is None

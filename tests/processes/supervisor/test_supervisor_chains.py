@@ -9,9 +9,10 @@ from typing import Any
 import pytest
 
 from meshflow.models.action import Action
-from meshflow.packing.datasets import load_data
 from meshflow.processes.supervisor import split
 from meshflow.protocol.attempts import Attempt
+from meshflow.protocol.directives import Directives
+from meshflow.protocol.keys import value_key
 from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State
 from meshflow.tasks.python_task import PythonTask
@@ -177,7 +178,7 @@ def test_killing_chained_task_returns_rest_of_chain(single: SupervisorBench, tmp
 # --- large values ---
 
 COUNT = 12_000_000
-"""The elements of an array that is so large that it counts as quickly made, however busy the machine is."""
+"""The elements of an array that is so large that its backup is a forked writer."""
 
 ROOM_BYTES = 250_000_000
 
@@ -189,11 +190,11 @@ def with_numpy(in_peace: None, single: SupervisorBench) -> None:
     assert single.run(lambda *_: __import__("numpy") and None).state is State.COMPLETED
 
 
-def make(data: Given, *_: Given) -> None:
+def make(data: Given, *_: Given, count: int = COUNT) -> None:
     """Give an array whose pages cost no time, and its address."""
     import numpy as np
 
-    data["array"] = np.zeros(COUNT)
+    data["array"] = np.zeros(count)
     data["addresses"] = [data["array"].ctypes.data]
 
 
@@ -210,11 +211,12 @@ def read(data: Given, *_: Given) -> None:
 
 
 @pytest.mark.usefixtures("with_numpy")
-def test_array_is_passed_on_in_place_and_the_node_gets_each_state(single: SupervisorBench) -> None:
-    attempts = start(single, make, change, read, room_bytes=ROOM_BYTES)
+@pytest.mark.parametrize("count", [COUNT, COUNT // 100], ids=["forked", "copied"])
+def test_array_is_passed_on_in_place_and_the_node_gets_each_state(single: SupervisorBench, count: int) -> None:
+    attempts = start(single, lambda data, *_: make(data, count=count), change, read, room_bytes=ROOM_BYTES)
     found = data_of(single.end(attempts[2]))
     assert (found["array"], len(set(found["addresses"]))) == (2.0, 1)
-    assert [load_data(single.files[each])["array"][0] for each in attempts[:2]] == [0.0, 1.0]
+    assert [single.large_result(each)["array"][0] for each in attempts[:2]] == [0.0, 1.0]
 
 
 @pytest.mark.usefixtures("with_numpy")
@@ -223,14 +225,14 @@ def test_node_has_unchanged_input_after_reader_changes_it_and_fails(single: Supe
     """An owner of version 0.4.0 may still call the input recomputable."""
     attempts = start(single, make, lambda data, *_: (change(data), end()), room_bytes=ROOM_BYTES, recomputable=(0,))
     assert single.end(attempts[1]).state is State.FAILED
-    assert load_data(single.files[attempts[0]])["array"][0] == 0.0
+    assert single.large_result(attempts[0])["array"][0] == 0.0
 
 
 @pytest.mark.usefixtures("with_numpy")
 @pytest.mark.parametrize("options", [{"room_bytes": COUNT}, {"room_bytes": ROOM_BYTES, "persist": True}])
 def test_chain_ends_with_saved_result_if_node_cannot_keep_it_at_once(single: SupervisorBench, options: Given) -> None:
     attempts = start(single, make, read, **options)
-    assert len(data_of(single.end(attempts[0]))["array"]) == COUNT
+    assert len(single.large_result(attempts[0])["array"]) == COUNT
     assert single.parts == [(attempts[1], 0)]
 
 
@@ -250,3 +252,28 @@ def test_unpicklable_result_fails_in_a_chain_as_it_does_alone(single: Supervisor
     first, _ = start(single, unpicklable, read, room_bytes=ROOM_BYTES)
     assert single.end(first).state is State.FAILED
     assert single.end(first).reason == single.run(unpicklable).reason
+
+
+@pytest.mark.usefixtures("with_numpy")
+@pytest.mark.parametrize("between", ["nothing", "another job", "a request for the file", "the loss of the writer"])
+def test_original_waits_for_a_reader_in_the_next_job(single: SupervisorBench, between: str) -> None:
+    made = single.run(make).attempt
+    key = value_key(made, persist=False)
+    file: Any = single.files[made]
+    if between == "another job":
+        single.start(add)
+    elif between == "a request for the file":
+        file.write()
+    elif between == "the loss of the writer":
+        file.end_writer()
+        assert single.still_works()
+
+    reader = single.start(read, files={key: file}, directives=Directives(sole_input=key))
+    if between == "the loss of the writer":
+        single.until(lambda: single.parts == [(reader, 0)])
+        return
+    found = data_of(single.end(reader))
+    assert found["array"] == 1.0
+    if between == "nothing":
+        assert len(set(found["addresses"])) == 1
+    assert single.large_result(made)["array"][0] == 0.0
