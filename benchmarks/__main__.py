@@ -10,6 +10,7 @@ QUESTIONS = (
     "mesh_growth",
     "history",
     "in_task",
+    "path_functions",
     "redis",
     "peers",
 )

@@ -17,9 +17,10 @@ from types import FrameType
 from typing import Any
 
 from meshflow.dependencies import commands, frames, modules, states
+from meshflow.dependencies.deferred_paths import PathsByFolder, possibly_existing
 from meshflow.dependencies.named_files import NamedFiles
 from meshflow.dependencies.paths import WORKING_FOLDER, CodeVersion, dependency_name
-from meshflow.dependencies.recording import Recording
+from meshflow.dependencies.recording import REFERENCED, Recording
 from meshflow.dependencies.tracing import is_launcher, variables_of
 from meshflow.protocol import dependencies
 from meshflow.protocol.dependencies import INCIDENTAL, MEASURED, POSSIBLE, Dependency, Kind
@@ -31,7 +32,7 @@ _STAT_FUNCTIONS = frozenset(("getsize", "getmtime", "getctime"))
 _INCIDENTAL_CALLERS = frozenset(("makedirs", "mkdir", "which", "_access_check"))
 _GLOB_CALLERS = frozenset(("_select_from", "select_from"))
 _WRITE_FLAGS = os.O_WRONLY | os.O_RDWR
-_MAX_PATH = 4096
+MAX_PATH = 4096
 _NOWHERE = "/proc/nowhere"
 
 
@@ -146,6 +147,7 @@ def on_getcwd(recording: Recording, frame: FrameType | None) -> None:
 
 def on_chdir(recording: Recording, frame: FrameType | None, path: object) -> None:
     """The current folder is changed."""
+    recording.deferred.close_batch()
     if frames.is_observed(frame) and (absolute := _absolute(recording, path)):
         recording.add_links([absolute])
 
@@ -158,10 +160,15 @@ def on_link(recording: Recording, frame: FrameType | None, path: object) -> None
 
 def on_path(recording: Recording, frame: FrameType | None, path: object) -> None:
     """A path is built, and may go to compiled code."""
-    if frame is None or frames.is_standard(frame) or frames.module_of(frame).startswith("meshflow."):
-        return
-    if frames.is_observed(frame):
+    if builds_for_task(frame):
         record_path(recording, path)
+
+
+def builds_for_task(frame: FrameType | None) -> bool:
+    """Whether the paths that this frame builds count."""
+    if frame is None or frames.is_standard(frame) or frames.module_of(frame).startswith("meshflow."):
+        return False
+    return frames.is_observed(frame)
 
 
 def on_library_path(recording: Recording, frame: FrameType | None, path: object) -> None:
@@ -249,10 +256,39 @@ def on_exec(recording: Recording, frame: FrameType | None, program: Any, argumen
 
 def record_path(recording: Recording, path: object) -> None:
     """The task names a path, which code that cannot be observed may use."""
-    if isinstance(path, str | bytes | PurePath) and (text := os.fsdecode(path)) and len(text) < _MAX_PATH:
+    if isinstance(path, str | bytes | PurePath) and (text := os.fsdecode(path)) and len(text) < MAX_PATH:
         if not text.startswith("/") and states.kind_of(states.status_of(text)) == dependencies.FILE:
             _absolute(recording, text)
         recording.add_reference(os.path.abspath(text))
+
+
+def record_deferred(recording: Recording, deferred: PathsByFolder, *, may_be_opened: bool) -> None:
+    """As `record_path` for each of these paths. `may_be_opened`: the process has compiled code or programs."""
+    if recording.deferred.is_folder_unknown:
+        recording.events.append(Dependency(Kind.UNKNOWN, "compiled code has changed the current folder"))
+    for folder, paths in deferred.items():
+        relative = [path for path in paths if path[0] != "/"]
+        candidates = [f"{folder.rstrip('/')}/{path}" for path in possibly_existing(folder, relative)]
+        if relative and dependency_name(folder):  # Even without a file: one may have been there earlier.
+            has_file = any(states.kind_of(states.status_of(path)) == dependencies.FILE for path in candidates)
+            recording.events.append(Dependency(Kind.CWD, folder, "", "" if has_file else INCIDENTAL))
+        if not may_be_opened:
+            continue
+        if len(relative) < len(paths):
+            candidates += possibly_existing("", [path for path in paths if path[0] == "/"])
+        for path in filter(states.status_of, map(os.path.normpath, candidates)):
+            recording.add_reference(path)
+
+
+def deferred_events(recording: Recording) -> list[Dependency]:
+    """The events for all deferred paths, whether their files exist or not, for later tasks that inherit them."""
+    deferred = recording.deferred.take_all()
+    inherited = Recording()
+    record_deferred(inherited, deferred, may_be_opened=False)
+    for folder, paths in deferred.items():
+        for path in paths:
+            inherited.add(Kind.READ, os.path.normpath(os.path.join(folder, path)), REFERENCED)
+    return inherited.events
 
 
 def record_command(recording: Recording, words: Sequence[str], folder: str, environment: Any) -> None:

@@ -6,7 +6,7 @@ of its import, and of all that it has kept since.
 
 import os
 import sys
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from importlib.machinery import EXTENSION_SUFFIXES
 from types import CodeType
 
@@ -56,6 +56,8 @@ class ModuleTracker:
         self._cached: dict[Dependency, None] = {}
         """What cached functions have kept."""
         self._retained_states: dict[object, tuple[str, RetainedState]] = {}
+        self._before_deferral: dict[object, RetainedState] = {}
+        """The states when the running task has deferred its first path."""
         self._retaining_count = 0
         self.active = importer.active
         """The code that these modules come from."""
@@ -122,20 +124,34 @@ class ModuleTracker:
                 state = RetainedState(function, self.is_own)
                 self._retained_states[id(function)] = cached_function_event(name).name, state
 
-    def record_retained(self, stacks: Stacks) -> None:
-        """A task has ended. Modules that may have kept something from it get its dependencies."""
+    def watch_deferral(self) -> None:
+        """The running task begins to defer paths, whose stacks are not recorded. A module that changes from now on may
+        keep any of these paths."""
+        self._before_deferral = {key: state.current() for key, (_, state) in self._retained_states.items()}
+
+    def record_retained(
+        self, stacks: Stacks, loops: Sequence[CodeType], deferred: Callable[[], list[Dependency]]
+    ) -> None:
+        """A task has ended. Modules that may have kept something from it get its dependencies. `loops` are the
+        functions that were running when call sites began to defer paths, and `deferred` gives the events for these."""
         is_retaining = False
-        for name, state in self._retained_states.values():
+        for key, (name, state) in self._retained_states.items():
+            since_deferral = self._before_deferral.pop(key, state)
             retained = [
                 each
                 for each, stack in stacks.items()
                 if state.cached_locations and state.cached_locations & {*map(code_location, stack)}
             ]
+            if loops and (since_deferral.has_missed or state.cached_locations & {*map(code_location, loops)}):
+                retained += deferred()
             self._cached |= dict.fromkeys(retained)
             if state.has_changed:
                 file = file_of(sys.modules.get(name))
                 in_module = [each for each, stack in stacks.items() if any(code.co_filename == file for code in stack)]
                 retained += in_module or stacks
+                has_loop = any(code.co_filename == file for code in loops)
+                if loops and (has_loop or not in_module or since_deferral.has_changed):
+                    retained += deferred()
             if new := [each for each in retained if _is_inherited(each) and each not in self._retained.get(name, ())]:
                 self._retained.setdefault(name, {}).update(dict.fromkeys(new))
                 is_retaining = self.has_dependencies = True

@@ -29,10 +29,11 @@ from typing import Any
 
 from meshflow.dependencies import file_events, frames, modules, states
 from meshflow.dependencies.compiled import CompiledPackages
+from meshflow.dependencies.deferred_paths import CallSite, PathsByFolder
 from meshflow.dependencies.environment import is_of_host, variable_dependency
 from meshflow.dependencies.literals import packages_in, paths_in
 from meshflow.dependencies.modules import REFERENCE, ModuleTracker
-from meshflow.dependencies.paths import CodeVersion, encode_record, stream_dependency
+from meshflow.dependencies.paths import CodeVersion, encode_record, simple_join, stream_dependency
 from meshflow.dependencies.recording import Recording
 from meshflow.dependencies.tracing import Trace, wrap_popen
 from meshflow.dependencies.versions import Versions
@@ -159,10 +160,10 @@ class Observer:
                 if original in tracker:
                     tracker.add(wrapped)
         importlib.util.find_spec = self._wrap(importlib.util.find_spec, self._on_find_spec, "importlib.util")
-        os.getcwd = self._wrap(os.getcwd, file_events.on_getcwd, "os")
-        os.fsencode = self._wrap(os.fsencode, file_events.on_library_path, "os")
+        os.getcwd = self._wrap_getcwd(os.getcwd)
+        os.fsencode = self._wrap_path_function(os.fsencode, is_conversion=True)
         for name in ("expanduser", "abspath"):
-            setattr(posixpath, name, self._wrap(getattr(posixpath, name), file_events.on_library_path, "posixpath"))
+            setattr(posixpath, name, self._wrap_path_function(getattr(posixpath, name), is_conversion=True))
         once_imported("h5py", partial(wrap, path="Group.__getitem__", after=self._on_hdf5))
         posixpath.join = self._wrap_path_function(posixpath.join)
         for name in ("__str__", "__fspath__"):
@@ -182,6 +183,7 @@ class Observer:
                 self._handle(handlers[event], arguments)
 
         sys.addaudithook(audit_hook)
+        os.register_at_fork(after_in_child=self._after_fork)
         posixsubprocess.fork_exec = self._wrap(posixsubprocess.fork_exec, file_events.on_spawn, "_posixsubprocess")
         variables: Any = type(os.environ)
         variables.__getitem__ = self._wrap_lookup(variables.__getitem__)
@@ -307,6 +309,8 @@ class Observer:
                 self._handle(lambda *_: trace.finish(), ())
             if recording.has_programs or self._compiled.are_loaded():
                 self._handle(self._record_path_constants, ())
+            if recording.deferred.stacks:
+                self._handle(lambda *_: self._record_deferred(recording, recording.deferred.take_all()), ())
             if random_streams.used_identity():
                 recording.events.append(stream_dependency())
             if self._packages:
@@ -322,7 +326,8 @@ class Observer:
             recording.events += self._fork_events()
             record = self._record(recording, [*references, *recording.events])
             if is_watching:
-                tracker.record_retained(stacks)
+                loops = [code for stack in recording.deferred.stacks.values() for code in stack]
+                tracker.record_retained(stacks, loops, partial(file_events.deferred_events, recording))
                 self.is_full = tracker.is_full
         except Exception as problem:  # The result of the task must not be lost.
             return encode_record([_failure(problem)])
@@ -333,6 +338,8 @@ class Observer:
         found: list[bytes] = []
 
         def collect(recording: Recording, _: object) -> None:
+            if recording.deferred.stacks:
+                self._record_deferred(recording, recording.deferred.take_new())
             events = [*self._code.references, *recording.events[recording.flushed_count :]]
             recording.flushed_count = len(recording.events)
             found.append(self._record(recording, events))
@@ -346,6 +353,10 @@ class Observer:
         if Kind.MODULE in [each.kind for each in events]:
             events = [*tracker.inherited(events, code), *filterfalse(modules.is_import, events)]
         return encode_record(recording.dependencies(events, code, self._compiled.are_loaded))
+
+    def _record_deferred(self, recording: Recording, paths: PathsByFolder) -> None:
+        may_be_opened = recording.has_programs or self._compiled.are_loaded()
+        file_events.record_deferred(recording, paths, may_be_opened=may_be_opened)
 
     def _record_path_constants(self, recording: Recording, _: object) -> None:
         if self._code.paths is None:
@@ -429,10 +440,13 @@ class Observer:
         elif self._tracker().may_retain and (
             new := [each for each in events if each not in self._stacks and each.detail != REFERENCE]
         ):
-            if not self._is_watching:
-                self._is_watching = True
-                self._tracker().watch()
+            self._watch_modules()
             self._stacks |= dict.fromkeys(new, tuple(each.f_code for each in frames.stack(frame)))
+
+    def _watch_modules(self) -> None:
+        if not self._is_watching:
+            self._is_watching = True
+            self._tracker().watch()
 
     def _fork_events(self) -> Iterator[Dependency]:
         forks, self._forks = self._forks, None
@@ -457,22 +471,61 @@ class Observer:
         update_wrapper(call, original).__module__ = module
         return call if isinstance(original, FunctionType) else _Unbound(call)
 
-    def _wrap_path_function(self, original: Callable[..., Any]) -> Any:
+    def _wrap_path_function(self, original: Callable[..., Any], *, is_conversion: bool = False) -> Any:
+        """The path is the result of the function, or with `is_conversion` its argument."""
+        is_join = original is posixpath.join
+
         def call(*arguments: Any, **keywords: Any) -> object:
+            result: Any = simple_join(arguments) if is_join and not keywords else ""
             try:
-                path = original(*arguments, **keywords)
+                result = result or original(*arguments, **keywords)
             except BaseException as exc:
                 exc.__traceback__ = exc.__traceback__ and exc.__traceback__.tb_next
                 raise
-            if self._recording is not None and not frames.is_standard(sys._getframe(1)):
-                self._handle(file_events.on_path, (path,))
-            return path
+            recording = self._recording
+            if recording is None:
+                return result
+            path = arguments[0] if is_conversion and arguments else result
+            deferred = recording.deferred
+            may_defer = type(path) is str and not deferred.suspension_count
+            if may_defer and not is_conversion and path in deferred.batch:
+                return result
+            try:
+                frame = sys._getframe(1)
+            except ValueError:  # Compiled code has called it in a thread of its own.
+                return result
+            site = (original, frame.f_globals.get("__name__"), frame.f_lasti)  # `f_code` would raise an audit event.
+            if may_defer and site in deferred.sites:
+                if 0 < len(path) < file_events.MAX_PATH:
+                    deferred.batch[path] = None
+            elif not frames.is_standard(frame):
+                self._handle(self._on_path, (path, site, is_conversion))
+            return result
 
         return update_wrapper(call, original)
 
+    def _wrap_getcwd(self, original: Callable[[], str]) -> Any:
+        """`abspath` reads the current folder for each relative path, so a repeated event is skipped."""
+
+        def call(*arguments: Any, **keywords: Any) -> str:
+            folder = ""
+            try:
+                folder = original(*arguments, **keywords)
+                return folder
+            except BaseException as exc:
+                exc.__traceback__ = exc.__traceback__ and exc.__traceback__.tb_next
+                raise
+            finally:
+                recording = self._recording
+                if recording is not None and not recording.has_just_read_folder(folder):
+                    self._handle(file_events.on_getcwd, ())
+
+        update_wrapper(call, original).__module__ = "os"
+        return _Unbound(call)
+
     def _wrap_lookup(self, original: Callable[..., Any]) -> Any:
         def call(variables: object, name: object) -> object:
-            if self._recording is not None and type(name) is str:
+            if self._recording is not None and type(name) is str and not is_of_host(name):
                 frame = sys._getframe().f_back
                 while frame is not None and frame.f_code.co_name in _LOOKUPS and frames.is_standard(frame):
                     frame = frame.f_back
@@ -503,6 +556,8 @@ class Observer:
                 count = -1
             else:
                 count, module_count = len(recording.events), len(sys.modules)
+                deferred = recording.deferred
+                deferred.suspension_count += 1
             try:
                 return original(name, globals, locals, fromlist, level)
             except BaseException as exc:
@@ -510,6 +565,7 @@ class Observer:
                 raise
             finally:
                 if count >= 0:
+                    deferred.suspension_count -= 1
                     package = (globals or {}).get("__package__") if level else ""
                     self._handle(self._on_import, (statement, package, fromlist, count, module_count))
 
@@ -517,19 +573,44 @@ class Observer:
 
     def _wrap_import_module(self, original: Callable[..., Any]) -> Any:
         def call(name: str, package: str | None = None, level: int = 0) -> object:
-            count, module_count = len(self._events), len(sys.modules)
+            recording = self._current
+            count = len(recording.events)
+            module_count = len(sys.modules)
+            recording.deferred.suspension_count += 1
             try:
                 return original(name, package, level)
             except BaseException as exc:
                 exc.__traceback__ = exc.__traceback__ and exc.__traceback__.tb_next
                 raise
             finally:
+                recording.deferred.suspension_count -= 1
                 if self._recording is not None:
                     self._handle(self._on_import, ((None, name, level), package, None, count, module_count))
 
         return update_wrapper(call, original)
 
     # --- events ---
+
+    def _on_path(
+        self, recording: Recording, frame: FrameType, path: object, site: CallSite, is_conversion: bool
+    ) -> None:
+        if is_conversion and frames.is_library(frame):
+            file_events.on_library_path(recording, frame, path)
+        elif file_events.builds_for_task(frame):
+            file_events.record_path(recording, path)
+            if not recording.deferred.suspension_count:
+                self._count_call(recording, frame, site)
+
+    def _count_call(self, recording: Recording, frame: FrameType, site: CallSite) -> None:
+        deferred = recording.deferred
+        deferred.count_call(site)
+        if site not in deferred.sites or site in deferred.stacks:
+            return
+        recording.start_write_count()
+        if not deferred.stacks and self._tracker().may_retain:
+            self._watch_modules()
+            self._tracker().watch_deferral()
+        deferred.stacks[site] = tuple(each.f_code for each in frames.stack(frame))
 
     def _on_import(
         self,
@@ -611,6 +692,10 @@ class Observer:
 
         if self._recording is not None:
             self._handle(name, ())
+
+    def _after_fork(self) -> None:
+        if self._recording is not None:
+            self._recording.deferred.suspension_count += 1
 
     def _on_fork(self, recording: Recording, _: FrameType | None) -> None:
         if self._forks is None:

@@ -79,6 +79,15 @@ def _outside_name(path: str, roots: tuple[str, ...]) -> str:
     return path if is_own else ""
 
 
+def simple_join(parts: tuple[str, ...]) -> str:
+    """`os.path.join` for the usual arguments; empty for all others. The time that it saves offsets the observer's."""
+    for part in parts:
+        if type(part) is not str or not part:
+            return ""
+    path = "/".join(parts)
+    return "" if "//" in path else path
+
+
 def with_parents(path: str) -> Iterator[str]:
     """An absolute path, and the folders above it except the root."""
     while path.strip("/"):

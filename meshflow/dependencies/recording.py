@@ -17,9 +17,10 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import islice, takewhile
 
 from meshflow.dependencies import commands, states
+from meshflow.dependencies.deferred_paths import DeferredPaths
 from meshflow.dependencies.named_files import NamedFiles
 from meshflow.dependencies.paths import CodeVersion, dependency_name, with_parents
-from meshflow.protocol.dependencies import ABSENT, FILE, FOLDER, Dependency, Kind
+from meshflow.protocol.dependencies import ABSENT, FILE, FOLDER, POSSIBLE, Dependency, Kind
 from meshflow.system.file_times import is_since, latest_ns
 
 REFERENCED = "named"
@@ -63,6 +64,7 @@ class Recording:
         """Further events, each with the function that tells at the end whether it counts."""
         self.flushed_count = 0
         """The number of events that were sent with a request."""
+        self.deferred = DeferredPaths()
         self._read: dict[str, Dependency] = {}
         self._referenced: dict[str, None] = {}
         self._recent: dict[str, None] = {}
@@ -90,15 +92,23 @@ class Recording:
             or self.has_forks
             or self.patterns
             or self._referenced
+            or self.deferred.stacks
             or self._initial_states
             or self._folders
         )
+
+    def has_just_read_folder(self, folder: str) -> bool:
+        """Whether another event for reading the name of this current folder would add nothing."""
+        if self.deferred.suspension_count or len(self.events) <= self.flushed_count:
+            return False
+        last = self.events[-1]
+        return last.name == folder and last.detail == POSSIBLE
 
     def add_reference(self, path: str) -> None:
         """The attempt has a path that it may give to compiled code."""
         if path not in self._referenced:
             self._referenced[path] = None
-            self._start_write_count()
+            self.start_write_count()
             self.add(Kind.READ, path, REFERENCED)
 
     def add_output(self, path: str) -> None:
@@ -180,13 +190,13 @@ class Recording:
 
     def watch_file(self, path: str) -> None:
         """A program may read or write this file."""
-        self._start_write_count()
+        self.start_write_count()
         self._initial_states.setdefault(path, self._state(path))
         self._mark_if_recent(dependency_name(path), path)
 
     def watch_folder(self, folder: str, *, is_input: bool = False) -> None:
         """A program may read all files below this folder, and unless `is_input` also write there."""
-        self._start_write_count()
+        self.start_write_count()
         if is_input:
             self._inputs[folder] = None
         if folder in self._folders or f"{folder}/" in self._initial_states or folder in self._too_large:
@@ -243,7 +253,8 @@ class Recording:
             found.pop((Kind.EXISTS, path), None)
         return _limit_size(self._with_effects([*found.values()], code), code)
 
-    def _start_write_count(self) -> None:
+    def start_write_count(self) -> None:
+        """From now on, compiled code or programs may write files."""
         if self._written_before is None:
             self._written_before = states.written_bytes()
 

@@ -26,7 +26,8 @@ POSSIBLE = "possible"
 """The `detail` of a module that another Python, which the attempt has started, may have imported. And of the
 current folder, if the attempt has only asked for its name."""
 INCIDENTAL = "incidental"
-"""The `detail` of the current folder, if only a library has looked there in vain for its settings."""
+"""The `detail` of the current folder, if only a library has looked there in vain for its settings, or if a loop
+has built relative paths that lead to no file."""
 MEASURED = "measured"
 """The `detail` of a file whose size or time was asked for."""
 
