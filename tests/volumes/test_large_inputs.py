@@ -10,6 +10,8 @@ from typing import Any
 
 import pytest
 
+from meshflow.attempts.receipts import candidate_of
+from meshflow.attempts.reuse import Conditions, Miss, validate
 from meshflow.dependencies.check import own_view
 from meshflow.dependencies.commands import parse_command
 from meshflow.dependencies.paths import CodeVersion
@@ -253,7 +255,7 @@ def test_receipt_holds_on_every_kind_of_volume(make_volume: MakeVolume, run: Run
         return StepReceipt(step, {}, MultiTaskData(dataset=TaskData()), store, "")  # type: ignore[arg-type]
 
     def reason() -> str:
-        return receipt().check(own_view(CodeVersion())).reason
+        return why_it_runs(receipt())
 
     save_file("one", "raw.txt", volume)
     assert receipt().save(Result({}, None, declared_outputs(run(step), "copy")), (), "")
@@ -271,7 +273,7 @@ def test_receipt_ends_when_an_input_becomes_executable(top: Path, run: Run, stor
 
     (top / "tool").write_text("true")
     assert receipt(0o644).save(Result({}, None, declared_outputs(run(step), "copy")), (), "")
-    reasons = [receipt(mode).check(own_view(CodeVersion())).reason for mode in (0o660, 0o755)]
+    reasons = [why_it_runs(receipt(mode)) for mode in (0o660, 0o755)]
     assert reasons == ["", "its input tool has changed"]
 
 
@@ -303,3 +305,9 @@ def test_commands_share_the_listing_of_a_folder_until_it_changes(
     assert (named("a.fa"), named("b.fa"), listed) == (["a.fa"], ["b.fa", "b.fa.fai"], [str(tmp_path)])
     (tmp_path / "a.fa.fai").touch()
     assert named("a.fa") == ["a.fa", "a.fa.fai"]
+
+
+def why_it_runs(receipt):
+    view = own_view(CodeVersion())
+    verdict = validate(candidate_of(receipt, receipt.find(), view), Conditions(view, None, False))
+    return verdict.text if isinstance(verdict, Miss) else ""
