@@ -457,14 +457,22 @@ def test_jobs_attempts_and_verdicts_are_each_made_in_one_place() -> None:
     check(rule)
 
 
-DIRECTIVE = re.compile("/(other versions|trace|probe|remake|last|may lend|unbuilt|(only|first attempt|wait) .*)")
+DIRECTIVE = re.compile(
+    "/(other versions|trace|probe|remake|last|may lend|unbuilt|(only|first attempt|wait|sole input) .*)"
+)
+BOOKING = ("core/", "processes/", "attempts/", "protocol/needs.py", "protocol/resources.py", "models/job_needs.py")
 
 
-def test_only_the_adapter_knows_the_words_of_directives() -> None:
+def test_only_the_adapter_knows_the_text_of_directives_and_needs() -> None:
     def rule(module: Module) -> Iterator[str]:
         for node in () if module.inside == "protocol/job_adapter.py" else module.nodes:
             if isinstance(node, ast.Constant) and isinstance(node.value, str) and DIRECTIVE.fullmatch(node.value):
                 yield f"{module.at(node)}: use a field of Directives"
+            if isinstance(node, ast.Constant) and node.value in ("^", "#", "~") and module.inside.startswith(BOOKING):
+                yield f"{module.at(node)}: use a field of Needs"
+            is_parser = isinstance(node, ast.Call) and last_name(node.func) == "amounts_of"
+            if is_parser and last_name(node.args[0]).endswith(("needs", "granted", "lent")):
+                yield f"{module.at(node)}: use read_needs"
 
     check(rule)
 

@@ -4,8 +4,10 @@ from collections.abc import Mapping
 
 from meshflow.ids import RunId
 from meshflow.models.datastore import DataStoreDocument
+from meshflow.models.job_options import JobOptions
 from meshflow.models.option_table import RetryOn
 from meshflow.models.task import BaseTask
+from meshflow.models.task_context import TaskContext
 from meshflow.packing.bundles import Bundle
 from meshflow.protocol.jobs import SingleJob
 from meshflow.protocol.outcomes import Outcome
@@ -28,6 +30,8 @@ class TaskAttempt(Struct, frozen=False, kw_only=True):
     run: RunId
     """The workflow run."""
     store: DataStoreDocument
+    context: TaskContext
+    options: JobOptions
     is_split: bool
     """Whether it divides the lists of a map into rows."""
     limit: str

@@ -49,7 +49,7 @@ def prepare_commands(
     os.environ.setdefault("OMP_NUM_THREADS", "1")  # A node always sets it.
     os.environ.update({**task.flow_env, **task._job_env})
     if task._callback_init is not None:
-        task._callback_init(data, store, host.signal, pipeline.context_of(attempt, host))
+        task._callback_init(data, store, host.signal, attempt.context)
     if isinstance(task, BashTask):
         params = task._evaluate(data, store)
         return Commands(

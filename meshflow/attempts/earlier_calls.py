@@ -62,7 +62,7 @@ class Offer:
 
     def refusal(self) -> AttemptEnd | None:
         """The end of a task that must not run again. It aborts the run, because a caller could catch a failure."""
-        if self._earlier is None or not (self._earlier.is_unrepeatable and self._attempt.task.job_options.at_most_once):
+        if self._earlier is None or not (self._earlier.is_unrepeatable and self._attempt.options.at_most_once):
             return None
         why = f"it has at_most_once, may have run before the retry, and has no result that holds; {REPEAT_ADVICE}"
         return AttemptEnd(State.ABORTED, Outcome(Cause.RAISED, why), b"", None)

@@ -57,7 +57,7 @@ class Lookup:
         """
         attempt = self._attempt
         found = None if attempt.job.directives.must_run else self._find_in_retried_run(data)
-        if found is not None or not attempt.task.job_options.cache:
+        if found is not None or not attempt.options.cache:
             return found
         self._entry = self._open_entry(data)
         if self._is_requested and is_wanted:

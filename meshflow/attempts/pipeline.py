@@ -20,6 +20,7 @@ from meshflow.models.task_data import MultiTaskData, returned_length, to_parts
 from meshflow.pickling import random_streams
 from meshflow.pickling.buffers import MovingFile
 from meshflow.pickling.file_pool import reopen
+from meshflow.protocol.directives import NO_DIRECTIVES
 from meshflow.protocol.jobs import InstanceJob, SingleJob, TaskJob
 from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State, Temporary
@@ -68,6 +69,8 @@ def load(job: SingleJob, host: Host, name: str = "") -> TaskAttempt:
         bundle=host.bundle,
         run=host.run,
         store=host.store,
+        context=TaskContext(job.name if job.called else name, host.dag, job.workflow, host.run, host.node_name),
+        options=task.job_options,
         is_split=isinstance(job, TaskJob) and isinstance(task, Mappable) and task.splits is not None,
         limit=task._job_limit,
         may_call=task._may_call,
@@ -81,11 +84,12 @@ def run(attempt: TaskAttempt, host: Host) -> AttemptEnd:
         return _split(attempt, host)
     data = bind_inputs(attempt, host)
     earlier = host.earlier_results(attempt, data)
-    answer = _look_up(attempt, data, earlier)
-    if answer is not None:
-        return answer
+    if earlier is not None or attempt.job.directives != NO_DIRECTIVES:
+        answer = _look_up(attempt, data, earlier)
+        if answer is not None:
+            return answer
 
-    arguments = (data, host.store, host.signal, context_of(attempt, host))
+    arguments = (data, host.store, host.signal, attempt.context)
     execution = host.execute(attempt, data, partial(attempt.task._run_with_callbacks, *arguments))
     if execution is None:
         return MUST_RUN
@@ -104,12 +108,6 @@ def bind_inputs(attempt: TaskAttempt, host: Host) -> MultiTaskData:
     if job.called and job.inputs and host.is_recorded and task._job_role != "builtin":
         attempt.input_digest = _input_digest(attempt, data)
     return task.bind_inputs(data) if isinstance(task, CallableStep) else data
-
-
-def context_of(attempt: TaskAttempt, host: Host) -> TaskContext:
-    """The argument `context` of the task."""
-    job = attempt.job
-    return TaskContext(job.name if job.called else attempt.name, host.dag, job.workflow, host.run, host.node_name)
 
 
 def _split(attempt: TaskAttempt, host: Host) -> AttemptEnd:

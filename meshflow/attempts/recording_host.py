@@ -55,7 +55,7 @@ class RecordingHost(Host, frozen=False, kw_only=True):
         task = attempt.task
         if isinstance(task, Step) and task.is_reusable:
             self.client.read_once()
-        self.is_cached = task._job_options.cache
+        self.is_cached = attempt.options.cache
         if not (self.is_cached or job.called or (isinstance(job, InstanceJob) and job.is_reusing)):
             return None
         lookup = Lookup(attempt, self.client)

@@ -51,7 +51,7 @@ class NodeHost(RecordingHost, frozen=False, kw_only=True):
 
     def begin(self, attempt: TaskAttempt) -> None:
         """Wait until the rates of the task let it begin. Raises as `limited.announce`."""
-        self.options = attempt.task.job_options
+        self.options = attempt.options
         self.retry_on = attempt.retry_on
         process_group.awaits_checkpoints = attempt.job.is_resumable
         if attempt.limit or attempt.job.needs != NO_NEEDS:
