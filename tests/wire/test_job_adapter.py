@@ -20,6 +20,7 @@ DIRECTIVES = {
     ("/first attempt 2",): Directives(first_attempt=2),
     ("/may lend",): Directives(may_lend=True),
     ("/unbuilt",): Directives(is_unbuilt=True),
+    ("/sole input a/1",): Directives(sole_input="a/1"),
     ('/wait ["ok",1.5,null,"send",true,["ok","yes",false,"","ann"],0,""]',): Directives(
         wait=ValueWait("ok", 1.5, None, "send", True, SentValue("ok", "yes", False, user="ann"), 0)
     ),
