@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 from meshflow.dependencies import states
 from meshflow.dependencies.named_files import SCRIPTS, WORD, NamedFiles, is_file, read_text
-from meshflow.dependencies.paths import WORKING_FOLDER, CodeVersion, dependency_name
+from meshflow.dependencies.paths import WORKING_FOLDER, CodeVersion, absolute_path, dependency_name
 from meshflow.interpreter import outline as python
 from meshflow.sources import importer
 from meshflow.system.shell_syntax import COMMAND_OPTION, HOLE, Argument, Call, ShellText, Values, expand, outline
@@ -83,7 +83,7 @@ def _program(word: str, search_path: str, _second: int) -> _Program:
         if os.access(path, os.X_OK) and is_file(path):
             if path[0] != "/":
                 return _Program(path, shadows, False)
-            return _Program(os.path.normpath(path), shadows, not _is_own(path) and not read_text(path))
+            return _Program(absolute_path(path), shadows, not _is_own(path) and not read_text(path))
         if path[0] == "/" and _PROGRAM.fullmatch(word) and dependency_name(path) and not states.status_of(path):
             shadows.append(os.path.normpath(path))
     return _Program(word, shadows, False)
@@ -406,7 +406,7 @@ class _Reader:
         """Add a module with the packages above it. Returns whether there is any."""
         parts = name.split(".")
         stems = ["/".join([root, *parts[: count + 1]]) for root in roots for count in range(len(parts))]
-        paths = [os.path.normpath(stem + end) for stem in stems for end in _MODULE_ENDS if is_file(stem + end)]
+        paths = [absolute_path(stem + end) for stem in stems for end in _MODULE_ENDS if is_file(stem + end)]
         for path in paths:
             self._add_code(path, is_module=True)
         return bool(paths)

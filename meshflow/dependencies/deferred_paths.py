@@ -16,6 +16,7 @@ from collections.abc import Iterator
 from itertools import islice
 from types import CodeType
 
+from meshflow.dependencies.paths import possible_paths
 from meshflow.system import file_systems
 
 DIRECT_COUNT = 8
@@ -118,7 +119,8 @@ def possibly_existing(folder: str, paths: list[str]) -> Iterator[str]:
             yield from group
             continue
         start = os.path.commonprefix(group).rfind("/") + 1  # noqa: RUF071  (It is cut at a slash.)
-        names = _folded_names(os.path.normpath(f"{folder}/{group[0][:start]}"), _ENTRIES_PER_PATH * len(group))
+        parents = possible_paths(f"{folder}/{group[0][:start]}")
+        names = _folded_names(parents[0], _ENTRIES_PER_PATH * len(group)) if len(parents) == 1 else None
         below: dict[str, list[str]] = defaultdict(list)
         for path in group if names is None else _listed(group, start, names):
             name, slash, _ = path[start:].partition("/")

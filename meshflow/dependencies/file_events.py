@@ -11,6 +11,7 @@ import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import chain
 from pathlib import PurePath
 from tempfile import gettempdir
 from types import FrameType
@@ -19,7 +20,7 @@ from typing import Any
 from meshflow.dependencies import commands, frames, modules, states
 from meshflow.dependencies.deferred_paths import PathsByFolder, possibly_existing
 from meshflow.dependencies.named_files import NamedFiles
-from meshflow.dependencies.paths import WORKING_FOLDER, CodeVersion, dependency_name
+from meshflow.dependencies.paths import WORKING_FOLDER, CodeVersion, absolute_path, dependency_name, possible_paths
 from meshflow.dependencies.recording import REFERENCED, Recording
 from meshflow.dependencies.tracing import is_launcher, variables_of
 from meshflow.protocol import dependencies
@@ -75,11 +76,14 @@ def on_rename(recording: Recording, frame: FrameType | None, source: object, tar
 def on_new_link(recording: Recording, frame: FrameType | None, target: Any, link: Any, *folders: object) -> None:
     """A link is made. Paths in a working folder do not count, so there its target does."""
     on_change(recording, frame, link, folders[-1])
-    path = os.path.abspath(os.fsdecode(link))
-    if WORKING_FOLDER not in path or not frames.is_observed(frame):
+    if not frames.is_observed(frame):
         return
+    path = absolute_path(os.fsdecode(link))
     start = os.path.dirname(path) if len(folders) == 1 else ""  # That of a symbolic link, or of a hard one.
-    if absolute := _absolute(recording, os.path.join(start, os.fsdecode(target))):
+    target = os.path.join(start, os.fsdecode(target))
+    if WORKING_FOLDER not in path:
+        recording.add_new_link(path, absolute_path(target))
+    elif absolute := _absolute(recording, target):
         if states.kind_of(states.status_of(absolute)) == dependencies.FOLDER:
             recording.watch_folder(absolute)
         else:
@@ -180,17 +184,28 @@ def on_library_path(recording: Recording, frame: FrameType | None, path: object)
     if not isinstance(path, str | bytes | PurePath) or not frames.is_observed(frame):
         return
     record_path(recording, path)
-    absolute, is_reading = os.path.abspath(os.fsdecode(path)), frames.is_reading(frame)
+    text = os.fsdecode(path)
+    for absolute in possible_paths(text):
+        _record_library_path(recording, text, absolute, is_reading=frames.is_reading(frame))
+
+
+def _record_library_path(recording: Recording, path: str, absolute: str, *, is_reading: bool | None) -> None:
     kind = states.kind_of(states.status_of(absolute)) if dependency_name(absolute) else None
     enclosing = (os.getcwd(), gettempdir(), *(importer.active.origin.roots if importer.active else ()))
     if is_reading is False:
         recording.add_output(absolute)
     if kind == dependencies.FOLDER and not any(f"{each}/".startswith(f"{absolute}/") for each in enclosing):
-        recording.watch_folder(_absolute(recording, path), is_input=bool(is_reading))
+        _absolute(recording, path)
+        recording.watch_folder(absolute, is_input=bool(is_reading))
     elif kind == dependencies.FILE and is_reading and not absolute.endswith(".py"):
         recording.add_read(absolute)
     elif kind == dependencies.ABSENT and glob.has_magic(absolute):
-        recording.watch_matches(_absolute(recording, path))
+        _absolute(recording, path)
+        recording.watch_matches(absolute)
+    elif kind == dependencies.ABSENT and "://" not in path and len(path) < MAX_PATH:
+        recording.add_missing(absolute)
+        if path[:1] != "/":
+            recording.events += _current_folder("" if is_reading else INCIDENTAL)
 
 
 def on_library(recording: Recording, frame: FrameType | None, path: object) -> None:
@@ -259,7 +274,8 @@ def record_path(recording: Recording, path: object) -> None:
     if isinstance(path, str | bytes | PurePath) and (text := os.fsdecode(path)) and len(text) < MAX_PATH:
         if not text.startswith("/") and states.kind_of(states.status_of(text)) == dependencies.FILE:
             _absolute(recording, text)
-        recording.add_reference(os.path.abspath(text))
+        for absolute in possible_paths(text):
+            recording.add_reference(absolute)
 
 
 def record_deferred(recording: Recording, deferred: PathsByFolder, *, may_be_opened: bool) -> None:
@@ -276,7 +292,9 @@ def record_deferred(recording: Recording, deferred: PathsByFolder, *, may_be_ope
             continue
         if len(relative) < len(paths):
             candidates += possibly_existing("", [path for path in paths if path[0] == "/"])
-        for path in filter(states.status_of, map(os.path.normpath, candidates)):
+        if recording.new_links:
+            candidates += recording.behind_removed_links(absolute_path(os.path.join(folder, path)) for path in paths)
+        for path in filter(states.status_of, chain.from_iterable(map(possible_paths, candidates))):
             recording.add_reference(path)
 
 
@@ -287,13 +305,14 @@ def deferred_events(recording: Recording) -> list[Dependency]:
     record_deferred(inherited, deferred, may_be_opened=False)
     for folder, paths in deferred.items():
         for path in paths:
-            inherited.add(Kind.READ, os.path.normpath(os.path.join(folder, path)), REFERENCED)
+            for absolute in possible_paths(os.path.join(folder, path)):
+                inherited.add(Kind.READ, absolute, REFERENCED)
     return inherited.events
 
 
 def record_command(recording: Recording, words: Sequence[str], folder: str, environment: Any) -> None:
     """The task runs this command in a folder."""
-    absolute = os.path.normpath(folder) if folder[:1] == "/" else os.path.abspath(folder)
+    absolute = os.path.normpath(folder) if folder[:1] == "/" and "/.." not in folder else absolute_path(folder)
     referenced = commands.parse_command(words, absolute, environment)
     recording.add_command(referenced, absolute)
     recording.add_versions(referenced, environment)
@@ -334,7 +353,7 @@ def _absolute(recording: Recording, path: object) -> str:
     if not isinstance(path, str | bytes | os.PathLike):
         return ""
     text = os.fsdecode(path)
-    absolute = os.path.abspath(text)
+    absolute = absolute_path(text)
     if not dependency_name(absolute):
         return ""
     if not text.startswith("/"):  # Each import of matplotlib looks for its file.

@@ -11,6 +11,8 @@ from meshflow.interpreter.loaded_modules import LOADING_PARTS, is_installed
 _READERS, _WRITERS = re.compile("read|load|scan_|open_"), re.compile("write|save|dump|export|sink_|^to_")
 _STANDARD = (os.path.join(os.path.dirname(os.__file__), ""), "<frozen ")
 _OBSERVER = f"{os.path.dirname(__file__)}/observer.py"
+_CONVERTERS = frozenset(("fsdecode", "as_posix", "normpath", "normcase", "realpath", "relpath", "expandvars"))
+"""The functions of Python that return a `Path` as text."""
 _FINDING_MESH = ("meshflow.network.", "meshflow.session.runs.session")
 """No result depends on how a client finds its mesh."""
 _UNOBSERVED = (
@@ -42,6 +44,15 @@ def is_standard(frame: FrameType) -> bool:
     """Whether the code belongs to Python itself, or to the observer."""
     file = frame.f_code.co_filename
     return file == _OBSERVER or (file.startswith(_STANDARD) and "-packages/" not in file)
+
+
+def receiver_of_text(frame: FrameType) -> FrameType | None:
+    """The frame for which this one turns a `Path` into text; None: Python uses the text itself."""
+    code = frame.f_code
+    if code.co_name in _CONVERTERS and is_standard(frame):
+        return frame.f_back and receiver_of_text(frame.f_back)
+    file = code.co_filename  # As `is_standard`, which would cost two more calls for each path.
+    return None if file == _OBSERVER or (file.startswith(_STANDARD) and "-packages/" not in file) else frame
 
 
 def is_library(frame: FrameType | None) -> bool:

@@ -13,11 +13,11 @@ from types import CodeType
 from meshflow.dependencies import states
 from meshflow.dependencies.check import ON_DISK, first_change, own_view
 from meshflow.dependencies.paths import CodeVersion, dependency_name, module_at
-from meshflow.dependencies.recording import REFERENCED
+from meshflow.dependencies.recording import MISSING, REFERENCED
 from meshflow.dependencies.retained_state import RetainedState, code_location
 from meshflow.interpreter.loaded_modules import file_of, spec_of
 from meshflow.pickling import reducers
-from meshflow.protocol.dependencies import POSSIBLE, Dependency, Kind
+from meshflow.protocol.dependencies import ABSENT, POSSIBLE, Dependency, Kind
 from meshflow.sources import importer
 
 REFERENCE = "reference"
@@ -102,6 +102,8 @@ class ModuleTracker:
         """Let cached functions forget their results if a file has changed that they have read for an earlier run."""
         for name, state in self._retained_states.values():
             files = [each for each in self._retained.get(name, ()) if each.kind in ON_DISK and each.state != REFERENCED]
+            missing = [each for each in self._retained.get(name, ()) if each.detail == MISSING and each in self._cached]
+            files += [Dependency(Kind.EXISTS, each.name, ABSENT) for each in missing]
             if state.caches and first_change([each for each in files if not is_import(each)], own_view(code)):
                 for each in state.caches:
                     each.cache_clear()

@@ -12,7 +12,7 @@ from functools import cache, lru_cache
 from itertools import islice
 
 from meshflow.dependencies import states
-from meshflow.dependencies.paths import WORKING_FOLDER, dependency_name
+from meshflow.dependencies.paths import WORKING_FOLDER, dependency_name, possible_paths
 from meshflow.protocol.dependencies import FILE
 from meshflow.system import file_times
 
@@ -108,8 +108,12 @@ class NamedFiles:
         if not word or "\0" in word or len(word) >= 4096:
             return []
         if word[0] == "/":
-            return [os.path.normpath(word)]
-        return [os.path.normpath(f"{folder.rstrip('/')}/{word}") for folder in self.folders]
+            return possible_paths(word) if "/.." in word else [os.path.normpath(word)]
+        paths: list[str] = []
+        for folder in self.folders:
+            path = f"{folder.rstrip('/')}/{word}"
+            paths += possible_paths(path) if "/.." in path else [os.path.normpath(path)]
+        return paths
 
     def files(self, word: str) -> list[str]:
         """Those of them that are files."""
@@ -126,7 +130,7 @@ class NamedFiles:
             self.note(self.patterns, [pattern])
             return
         for folder in self.folders:
-            self.patterns[os.path.normpath(f"{glob.escape(folder.rstrip('/'))}/{pattern}")] = None
+            self.patterns |= dict.fromkeys(possible_paths(f"{glob.escape(folder.rstrip('/'))}/{pattern}"))
 
     def add_related(self) -> None:
         """Add the files in lists, and those whose names only add suffixes to a path, as those of indexes do."""

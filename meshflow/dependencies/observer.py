@@ -498,8 +498,14 @@ class Observer:
             if may_defer and site in deferred.sites:
                 if 0 < len(path) < file_events.MAX_PATH:
                     deferred.batch[path] = None
-            elif not frames.is_standard(frame):
-                self._handle(self._on_path, (path, site, is_conversion))
+            elif is_join or is_conversion:
+                if not frames.is_standard(frame):
+                    self._handle(self._on_path, (path, site, is_conversion))
+            elif receiver := frames.receiver_of_text(frame):
+                if receiver is frame:
+                    self._handle(self._on_path, (path, site, False))
+                else:
+                    self._handle(self._on_converted_path, (receiver, path, original))
             return result
 
         return update_wrapper(call, original)
@@ -600,6 +606,15 @@ class Observer:
             file_events.record_path(recording, path)
             if not recording.deferred.suspension_count:
                 self._count_call(recording, frame, site)
+
+    def _on_converted_path(
+        self, recording: Recording, _: FrameType, receiver: FrameType, path: str, method: object
+    ) -> None:
+        site = (method, receiver.f_globals.get("__name__"), receiver.f_lasti)
+        if site in recording.deferred.sites and not recording.deferred.suspension_count:
+            recording.deferred.batch[path] = None
+        else:
+            self._on_path(recording, receiver, path, site, is_conversion=False)
 
     def _count_call(self, recording: Recording, frame: FrameType, site: CallSite) -> None:
         deferred = recording.deferred

@@ -11,6 +11,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import lru_cache
 from typing import NamedTuple, Self
 
+from meshflow.dependencies import states
 from meshflow.fingerprints.digest import digest_of
 from meshflow.interpreter.loaded_modules import is_installed
 from meshflow.pickling import random_streams
@@ -86,6 +87,28 @@ def simple_join(parts: tuple[str, ...]) -> str:
             return ""
     path = "/".join(parts)
     return "" if "//" in path else path
+
+
+def absolute_path(path: str) -> str:
+    """As `os.path.abspath`, but `..` stays after a symbolic link, where it means the parent of the link's target."""
+    if path[:1] != "/":
+        path = f"{os.getcwd().rstrip('/')}/{path}"
+    if "/.." not in path:
+        return os.path.normpath(path)
+    result = ""
+    for name in path.split("/"):
+        if name == ".." and not result.endswith("/..") and not states.link_state(result):
+            result = result.rpartition("/")[0]
+        elif name not in ("", "."):
+            result += f"/{name}"
+    return result or "/"
+
+
+def possible_paths(path: str) -> list[str]:
+    """The absolute paths that unobserved code may use for this one. Unlike the system, `cd` and some libraries remove
+    `link/..` as text."""
+    absolute = absolute_path(path)
+    return [absolute, os.path.normpath(absolute)] if "/../" in f"{absolute}/" else [absolute]
 
 
 def with_parents(path: str) -> Iterator[str]:

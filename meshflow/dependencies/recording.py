@@ -19,12 +19,15 @@ from itertools import islice, takewhile
 from meshflow.dependencies import commands, states
 from meshflow.dependencies.deferred_paths import DeferredPaths
 from meshflow.dependencies.named_files import NamedFiles
-from meshflow.dependencies.paths import CodeVersion, dependency_name, with_parents
+from meshflow.dependencies.paths import CodeVersion, absolute_path, dependency_name, with_parents
 from meshflow.protocol.dependencies import ABSENT, FILE, FOLDER, POSSIBLE, Dependency, Kind
 from meshflow.system.file_times import is_since, latest_ns
 
 REFERENCED = "named"
 """The state of a file that compiled code may read or write, until the attempt has ended."""
+
+MISSING = "missing"
+"""The `detail` of such a file if a library has got its path while it did not exist."""
 
 _UNSTABLE = "unsteady"
 """A state that no file has."""
@@ -65,6 +68,8 @@ class Recording:
         self.flushed_count = 0
         """The number of events that were sent with a request."""
         self.deferred = DeferredPaths()
+        self.new_links: dict[str, list[str]] = {}
+        """The links that it has made, each with its targets in their order. They may be gone at its end."""
         self._read: dict[str, Dependency] = {}
         self._referenced: dict[str, None] = {}
         self._recent: dict[str, None] = {}
@@ -110,6 +115,28 @@ class Recording:
             self._referenced[path] = None
             self.start_write_count()
             self.add(Kind.READ, path, REFERENCED)
+
+    def add_missing(self, path: str) -> None:
+        """A library gets a path without a file. If there is still none at the end, its absence counts."""
+        for each in (path, *self._link_targets(path)[-1:]):
+            self.add(Kind.READ, each, REFERENCED, MISSING)
+
+    def add_new_link(self, link: str, target: str) -> None:
+        """The attempt is about to make a link."""
+        final = (self._link_targets(target) or [target])[-1]
+        if dependency_name(link):
+            self.new_links.setdefault(link, []).append(final)
+
+    def _link_targets(self, path: str) -> list[str]:
+        """The paths to which this one has led through a link of the attempt, with the latest at the end."""
+        link = next(filter(self.new_links.__contains__, with_parents(path)), "")
+        return [absolute_path(target + path[len(link) :]) for target in self.new_links.get(link, ())]
+
+    def behind_removed_links(self, paths: Iterable[str]) -> Iterator[str]:
+        """Where these paths have led through links that the attempt has made, and then removed or replaced."""
+        for path in paths:
+            targets = self._link_targets(path)
+            yield from targets[:-1] if targets and states.status_of(path) else targets
 
     def add_output(self, path: str) -> None:
         """Compiled code is about to write this path."""
@@ -184,7 +211,7 @@ class Recording:
         """A program may use the files that match a pattern."""
         if dependency_name(pattern):
             for parent in glob.glob(os.path.dirname(pattern), recursive=True):
-                self.add_listing(os.path.normpath(parent), os.path.basename(pattern))
+                self.add_listing(absolute_path(parent), os.path.basename(pattern))
             for path in glob.glob(pattern, recursive=True):
                 self.watch_file(path)
 
@@ -193,6 +220,18 @@ class Recording:
         self.start_write_count()
         self._initial_states.setdefault(path, self._state(path))
         self._mark_if_recent(dependency_name(path), path)
+        if self.new_links and (targets := self._link_targets(path)) and dependency_name(targets[-1]):
+            self._watch_target(path, targets[-1])
+
+    def _watch_target(self, path: str, target: str) -> None:
+        for table in (self._outputs, self._absolute):
+            if path in table:
+                table[target] = None
+        if states.kind_of(states.status_of(target)) == FOLDER:
+            self.watch_folder(target)
+        else:
+            self._initial_states.setdefault(target, self._state(target))
+            self._mark_if_recent(dependency_name(target), target)
 
     def watch_folder(self, folder: str, *, is_input: bool = False) -> None:
         """A program may read all files below this folder, and unless `is_input` also write there."""
@@ -233,9 +272,12 @@ class Recording:
         logs = {each.name for each in events if each.kind is Kind.APPENDED}
         found: dict[object, Dependency] = {}
         referenced: dict[str, None] = {}
+        missing: dict[str, None] = {}
         for index, each in enumerate(events):
             if each.state == REFERENCED:
                 referenced[each.name] = None
+                if each.detail == MISSING:
+                    missing[each.name] = None
             elif each.kind is Kind.EXISTS:  # A task may wait for a file.
                 found[each.kind, each.name] = each
             else:
@@ -244,10 +286,15 @@ class Recording:
                 referenced |= dict.fromkeys(f"{each.name}/{name}" for name in each.state.splitlines())
         if referenced and not (self.has_programs or is_compiled()):
             referenced.clear()
+        if self.new_links:
+            targets = self.behind_removed_links(map(code.path_of, referenced))
+            referenced |= dict.fromkeys(filter(None, map(dependency_name, targets)))
         for name in referenced:
             is_known = name in logs or (Kind.READ, name, "") in found or (Kind.WROTE, name, "") in found
             if not is_known and (used := self._reference_dependency(name, code)):
                 found.setdefault((used.kind, name, ""), used)
+            elif not is_known and name in missing and _is_still_missing(name, found, code):
+                found.setdefault((Kind.EXISTS, name), Dependency(Kind.EXISTS, name, ABSENT))
         for path in self.scripts:
             found.pop((Kind.READ, path, ""), None)
             found.pop((Kind.EXISTS, path), None)
@@ -349,6 +396,12 @@ class Recording:
             elif each.kind is Kind.READ and each.state and first.get(each.name) == each:
                 kept.append(each)  # It has read the file before it has replaced it.
         return kept
+
+
+def _is_still_missing(name: str, found: Mapping[object, Dependency], code: CodeVersion) -> bool:
+    """Whether there is no file with this name, unless it is in a temporary folder of the attempt."""
+    absent = [*takewhile(lambda each: states.status_of(code.path_of(each)) is None, with_parents(name))]
+    return bool(absent) and not any((Kind.WROTE, each, "") in found for each in absent)
 
 
 def _limit_size(found: list[Dependency], code: CodeVersion) -> tuple[Dependency, ...]:

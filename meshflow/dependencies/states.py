@@ -85,7 +85,7 @@ def link_state(path: str) -> str:
     """The target of a symbolic link; `ABSENT` if there is none."""
     try:
         return _read_link(path)
-    except OSError:
+    except (OSError, ValueError):
         return ABSENT
 
 

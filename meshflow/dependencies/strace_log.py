@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from meshflow.dependencies.paths import WORKING_FOLDER
+from meshflow.dependencies.paths import WORKING_FOLDER, dependency_name
 
 OPTIONS = (
     *("--follow-forks", "--seccomp-bpf", "--output-append-mode", "--decode-fds=path", "--string-limit=0"),
@@ -81,6 +81,11 @@ def _decoded(text: str) -> str:
     return os.fsdecode(codecs.escape_decode(text.encode("latin-1"))[0]) if "\\" in text else text
 
 
+def _was_link(path: str, opened: str) -> bool:
+    """Whether a path that counts has led to this file through a link that is gone."""
+    return path != opened and bool(dependency_name(path)) and not os.path.exists(path) and os.path.isfile(opened)
+
+
 class _Reader:
     def __init__(self) -> None:
         self._found = Accesses()
@@ -110,7 +115,8 @@ class _Reader:
         elif name.startswith(("getdents", "fchdir")):
             self._add_descriptor(process, name, arguments, int(result))
         elif paths := self._paths(process, arguments):
-            if opened and self._has_links and WORKING_FOLDER in paths[0]:  # Its own links may lead out of there.
+            may_lead_out = self._has_links and WORKING_FOLDER in paths[0]  # By the links that the command has made.
+            if opened and (may_lead_out or _was_link(paths[0], _decoded(opened))):
                 paths = [_decoded(opened)]
             self._add_paths(process, name, paths, arguments.rpartition('"')[2])
 
