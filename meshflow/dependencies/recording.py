@@ -71,7 +71,8 @@ class Recording:
         self.new_links: dict[str, list[str]] = {}
         """The links that it has made, each with its targets in their order. They may be gone at its end."""
         self._read: dict[str, Dependency] = {}
-        self._referenced: dict[str, None] = {}
+        self._referenced: dict[str, int | None] = {}
+        """The paths for compiled code, each with the inode that it had when it was recorded; None: it had no file."""
         self._recent: dict[str, None] = {}
         """What it has looked at although it was made only after its start, by name."""
         self._initial_states: dict[str, str] = {}
@@ -112,7 +113,8 @@ class Recording:
     def add_reference(self, path: str) -> None:
         """The attempt has a path that it may give to compiled code."""
         if path not in self._referenced:
-            self._referenced[path] = None
+            found = states.status_of(path)
+            self._referenced[path] = None if found is None else found.st_ino
             self.start_write_count()
             self.add(Kind.READ, path, REFERENCED)
 
@@ -364,6 +366,8 @@ class Recording:
             return None
         if self._is_recent(found) and self._is_output(path):
             return Dependency(Kind.WROTE, name, FILE)
+        if self._referenced.get(path) not in (None, found.st_ino):  # A link or folder on the way was replaced.
+            return Dependency(Kind.READ, name, _UNSTABLE)
         return Dependency(Kind.READ, name, self.former_state(path))
 
     def is_older(self, path: str) -> bool:

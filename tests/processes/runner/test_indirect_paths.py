@@ -119,3 +119,12 @@ def test_a_trace_has_the_file_behind_a_temporary_link(root: Path) -> None:
 def test_a_path_that_python_turns_into_text_counts(single: SupervisorBench, root: Path, convert: str) -> None:
     found = record_of(single, root, f"build('a', make=lambda *parts: {convert}(pathlib.Path(*parts)))")
     assert_depends(found, root / "a/99.h5")
+
+
+@pytest.mark.parametrize("swap", ["ln -sfn b current", "mv a old; mv b a"])
+def test_no_record_holds_if_a_path_leads_to_another_file_at_the_end(
+    single: SupervisorBench, root: Path, swap: str
+) -> None:
+    (root / "current").symlink_to("a")
+    code = f"os.path.join('current', '99.h5'); subprocess.run('sh', input=b'{swap}')"
+    assert "99.h5" in change_of(record_of(single, root, code))
