@@ -3,15 +3,18 @@
 import json
 import os
 import sys
+import time
 from collections.abc import Iterator
 
-from meshflow.processes.runner import fork_server
+from meshflow.processes.runner import chains, fork_server, runner
 from meshflow.processes.runner.node_link import NodeLink
 from tests.costs.counting import Calls, fix_clocks, hide_checkout
 
 
 def main(control: int, report: int) -> None:
     fix_clocks()
+    runner.wall_clock = time.time
+    chains.wall_clock = time.time
     hide_checkout()
     calls, jobs = Calls(), NodeLink.tasks
 
