@@ -8,6 +8,7 @@ Invariants:
 2. No path is dropped before the end of the task, because its file may still appear. Repetitions take no memory.
 3. Nothing is deferred during an import, whose events later tasks inherit, or in a forked process, which reports each
    event at once.
+4. Deferral does not begin after a cached function has run, because a refill of its cache could not be seen.
 """
 
 import os
@@ -67,6 +68,13 @@ class DeferredPaths:
             self._folder = folder
         if folder:
             self.sites.add(site)
+
+    def check_folder(self) -> None:
+        """A relative path is built while compiled code may have changed the folder, and may change it back."""
+        try:
+            self.is_folder_unknown |= _getcwd() != self._folder
+        except OSError:  # The folder was removed, so the path leads to no file.
+            return
 
     def close_batch(self) -> None:
         """The current folder is about to change, or the paths are needed."""

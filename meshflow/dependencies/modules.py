@@ -126,6 +126,11 @@ class ModuleTracker:
                 state = RetainedState(function, self.is_own)
                 self._retained_states[id(function)] = cached_function_event(name).name, state
 
+    @property
+    def has_used_caches(self) -> bool:
+        """Whether a cached function of the watched modules has run."""
+        return any(state.has_missed for _, state in self._retained_states.values())
+
     def watch_deferral(self) -> None:
         """The running task begins to defer paths, whose stacks are not recorded. A module that changes from now on may
         keep any of these paths."""
@@ -144,7 +149,7 @@ class ModuleTracker:
                 for each, stack in stacks.items()
                 if state.cached_locations and state.cached_locations & {*map(code_location, stack)}
             ]
-            if loops and (since_deferral.has_missed or state.cached_locations & {*map(code_location, loops)}):
+            if loops and (state.has_missed or state.cached_locations & {*map(code_location, loops)}):
                 retained += deferred()
             self._cached |= dict.fromkeys(retained)
             if state.has_changed:

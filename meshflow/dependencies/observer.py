@@ -488,6 +488,9 @@ class Observer:
             path = arguments[0] if is_conversion and arguments else result
             deferred = recording.deferred
             may_defer = type(path) is str and not deferred.suspension_count
+            is_relative = may_defer and deferred.sites and path[:1] != "/"
+            if is_relative and (recording.has_programs or self._compiled.are_loaded()):
+                deferred.check_folder()
             if may_defer and not is_conversion and path in deferred.batch:
                 return result
             try:
@@ -624,6 +627,9 @@ class Observer:
         recording.start_write_count()
         if not deferred.stacks and self._tracker().may_retain:
             self._watch_modules()
+            if self._tracker().has_used_caches:
+                deferred.suspension_count += 1
+                return
             self._tracker().watch_deferral()
         deferred.stacks[site] = tuple(each.f_code for each in frames.stack(frame))
 

@@ -33,7 +33,6 @@ class RetainedState:
         """These functions."""
         self._content: list[object] = []
         self._lengths: list[int] = []
-        self._misses: list[int] = []
         self.reset()
 
     def reset(self) -> None:
@@ -57,23 +56,18 @@ class RetainedState:
                     self._short.append(each)
                 worklist += (part for part in parts if gc.is_tracked(part) or type(part) is dict)
         self._content, self._lengths = gc.get_referents(*self._short), list(map(len, self._long))
-        self._misses = self._current_misses()
 
     def current(self) -> "RetainedState":
         """A separate state, which notices only the changes from now on."""
         state = copy.copy(self)
         if state.has_changed:
             state.reset()
-        state._misses = state._current_misses()
         return state
 
     @property
     def has_missed(self) -> bool:
         """Whether a cached function has been executed."""
-        return self._current_misses() != self._misses
-
-    def _current_misses(self) -> list[int]:
-        return [each.cache_info().misses for each in self.caches]
+        return any(each.cache_info().misses for each in self.caches)
 
     def _children(self, value: Any) -> Iterable[object]:
         kind = type(value)  # `isinstance` would wake a lazy object.

@@ -63,8 +63,11 @@ def test_relative_paths_depend_on_the_current_folder(single: SupervisorBench, ro
     ]
 
 
-def test_no_record_holds_after_compiled_code_has_left_the_folder(single: SupervisorBench, root: Path) -> None:
-    found = record_of(single, root, "build(''); ctypes.CDLL(None).chdir(b'a'); build('')")
+@pytest.mark.parametrize(("library", "then"), [(None, ""), ("libc.so.6", "c.chdir(b'..')")])
+def test_no_record_holds_after_compiled_code_has_left_the_folder(
+    single: SupervisorBench, root: Path, library, then: str
+) -> None:
+    found = record_of(single, root, f"build(''); c = ctypes.CDLL({library!r}); c.chdir(b'a'); build(''); {then}")
     assert Kind.UNKNOWN in [each.kind for each in found]
 
 
@@ -93,6 +96,11 @@ for folder in 'ab':
         ("KEPT = []\ndef load(): KEPT.extend(build('a'))", "m.load()", "a"),
         ("load = functools.cache(lambda: build('a'))", "m.load()", "a"),
         ("load = functools.cache(lambda: build('a'))", "m.build('none'); m.load()", "a"),
+        (
+            "load = functools.cache(lambda *given: build(*given))",
+            "m.load('none', 0); m.build('none'); m.load.cache_clear(); m.load('a')",
+            "a",
+        ),
         ("load = functools.cache(lambda: build('a', 1))", "m.load(); build('b')", ""),
         ("KEPT = []\ndef load(): KEPT.extend(build('a', 1))", "m.load(); build('b')", ""),
     ],
