@@ -31,6 +31,7 @@ class ClaimTracker:
         self._missing: set[HostPath] = set()
         self._returned: tuple[HostPath, ...] = ()
         self._last_number = 0
+        self._heard: set[str] = set()
 
     @property
     def claims(self) -> FolderClaims:
@@ -51,7 +52,9 @@ class ClaimTracker:
 
     def _end_claims(self, host: str) -> None:
         history = self._history
-        if host in history.own_names or self.claims.is_only_host:
+        shares_state = host not in self._heard and history.has_record_of(host)
+        self._heard.add(host)
+        if shares_state or host in history.own_names or self.claims.is_only_host:
             history.shared_names |= {host, history.name}
             history.save()
         if host != history.name and any(each.host == host for each in history.rebound):

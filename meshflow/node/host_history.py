@@ -7,6 +7,7 @@ Invariants:
    is shared by containers.
 """
 
+import os
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -41,12 +42,13 @@ class HostHistory:
         """See invariant 2."""
         self.rebound: tuple[HostPath, ...] = ()
         self._create_state = create_state
+        self._folder = state / _FOLDER
         self._is_local = not network_file_system(state)
         self._names: list[str] = []
         if self._is_local:
             with suppress(OSError):  # After `down`, and after version 0.4.0, only the store has the names.
                 self._names += former_mark_of(state / EMBEDDED_FILE).read_text("utf-8", "replace").split()
-        records = _read_records(state / _FOLDER)
+        records = _read_records(self._folder)
         self._load(records)
         self._names.append(name)
         if records or not self._is_local or _host_of_store(state) != name:  # Otherwise the store keeps the name.
@@ -67,6 +69,10 @@ class HostHistory:
         names = dict.fromkeys((*self._names[:_KEPT_NAMES], *self._names[-_KEPT_NAMES:]))
         return tuple(name for name in names if name not in self.shared_names)
 
+    def has_record_of(self, name: str) -> bool:
+        """Whether a host with this name has used the local state folder, also after this one has started."""
+        return self._is_local and os.path.exists(self._folder / _file_name(name))
+
     def rename(self, name: str) -> None:
         """This is the name of the host from now on."""
         self.name = name
@@ -81,10 +87,14 @@ class HostHistory:
         try:
             folder = self._create_state() / _FOLDER
             folder.mkdir(exist_ok=True)
-            replace_file(folder / f"{quote(self.name, safe='')}.json", to_line(record).encode())
+            replace_file(folder / _file_name(self.name), to_line(record).encode())
         except (OSError, MeshflowError) as problem:
             return str(problem)
         return ""
+
+
+def _file_name(host: str) -> str:
+    return f"{quote(host, safe='')}.json"
 
 
 def _host_of_store(state: Path) -> str:

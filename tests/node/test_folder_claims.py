@@ -127,3 +127,10 @@ def test_step_waits_while_successor_lacks_folder(start):
     tracker.note_answer(FolderAnswer(check.number, is_same=True))
     assert not constraints.unserved_folder([member("new", tracker)])
     assert not tracker.checks
+
+
+def test_a_host_that_starts_later_with_the_same_state_folder_is_no_former_name(start):
+    first = start("new")
+    start("old")
+    first.observe("new", [OLD])
+    assert server("new", start("new")) == UNCLAIMED
