@@ -74,7 +74,9 @@ def prepare_commands(
 def _in_container(task: ContainerTask, plain: Commands, linked: Sequence[str]) -> Commands:
     """The shell is on this host, and each command starts its container."""
     image = task._image or task.flow_image or ""
-    runtime, name, env = find_runtime(task._runtime, image), new_container_name(), dict(plain.env)
+    runtime = find_runtime(task._runtime, image)
+    name = new_container_name()
+    env = dict(plain.env)
     removal = remove_command(runtime, name)
     cleanup = f"trap {shlex.quote(shlex.join(removal) + ' >/dev/null')} EXIT\n" if removal else ""
     commands = []

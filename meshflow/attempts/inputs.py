@@ -86,7 +86,8 @@ def split_of(task: Mappable, job: TaskJob, files: dict[str, MemoryFile]) -> tupl
     from meshflow.labels import labels_of  # Most task processes split no lists.
     from meshflow.protocol.row_inputs import pack_inputs
 
-    counts, numbers = {each.task: each.count for each in job.inputs if each.count}, dict[str, list[int]]()
+    counts = {each.task: each.count for each in job.inputs if each.count}
+    numbers: dict[str, list[int]] = {}
     for parent, _, number in (each.task.rpartition("[") for each in job.inputs if each.is_item):
         numbers.setdefault(parent, []).append(int(number[:-1]))
     try:
@@ -102,7 +103,8 @@ def split_of(task: Mappable, job: TaskJob, files: dict[str, MemoryFile]) -> tupl
     ended = AttemptEnd(
         State.COMPLETED, Outcome(Cause.NONE, f"{len(rows)} rows"), dump_inline(result), None, rows, rows_file=file
     )
-    labels, inputs = "\n".join(labels_of(split.columns)), pack_inputs(split.columns)
+    labels = "\n".join(labels_of(split.columns))
+    inputs = pack_inputs(split.columns)
     if split.results:
         ended = replace(ended, kept=tuple(_ends_with(split.results)))
     return replace(ended, labels=labels, inputs=inputs, needs=lines, links=split.links), split
@@ -110,7 +112,8 @@ def split_of(task: Mappable, job: TaskJob, files: dict[str, MemoryFile]) -> tupl
 
 def _ends_with(results: Sequence[object]) -> Iterator[TaskEnded]:
     """The ends of instances with these results, each with the number of its row. Large results are left to jobs."""
-    now, remaining_bytes = time.time(), _STORED_BYTES
+    now = time.time()
+    remaining_bytes = _STORED_BYTES
     for number, result in enumerate(results):
         value = dump_inline(MultiTaskData(dataset=TaskData({RETURNED: (result,)})))
         remaining_bytes -= len(value)

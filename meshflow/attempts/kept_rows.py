@@ -66,7 +66,8 @@ def kept_rows(split: TaskAttempt, host: Host, client: RunClient, rows: Sequence[
 
 def _shared_inputs(job: TaskJob, step: Step) -> TaskJob | None:
     """The job with only the inputs that all instances get. None: they are large, or the rows are not complete yet."""
-    shared, parent = [], ""
+    shared = []
+    parent = ""
     for each in job.inputs:
         parent = parent if each.is_item else each.task
         shared += [] if parent in (step.splits or ()) else [each]

@@ -38,7 +38,8 @@ class LocalStaging(Staging):
             leftovers=leftovers,
             scripts=step._scripts and step._submitted_scripts(),
         )
-        self._step, self._tell = step, tell
+        self._step = step
+        self._tell = tell
         self._checksums = {(each.detail, each.name): each.state for each in changed if each.kind is Kind.INPUT}
         self._working_folder = WorkingFolder()
         self._working_folder.path = str(folder)
@@ -78,7 +79,8 @@ class LocalStaging(Staging):
         """As `Step._staged`."""
         top = self.prepare(files, scripts)
         yield top, None
-        self._optional, volume = self._step._optional_keys(files), Volume("debug", str(top))
+        self._optional = self._step._optional_keys(files)
+        volume = Volume("debug", str(top))
         produced = {
             name: tuple(
                 FileRef(volume, key, type_of_name(key), *size_and_checksum(top / key))

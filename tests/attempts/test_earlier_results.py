@@ -55,7 +55,10 @@ SOURCES = {
 }
 
 FIRST = {"number": 3, "factor": 2, "gain": "low", "version": "1.0"}
-NONE, KEY, DEPENDENCY, VERSIONS = Reason.NO_RESULT, Reason.KEY, Reason.DEPENDENCY, Reason.VERSIONS
+NONE = Reason.NO_RESULT
+KEY = Reason.KEY
+DEPENDENCY = Reason.DEPENDENCY
+VERSIONS = Reason.VERSIONS
 NOT_OFFERED = None
 
 CHANGES = {
