@@ -91,7 +91,7 @@ def test_package_is_imported_with_the_variable_that_each_run_computes(scheduled,
 
 
 def test_schedule_of_an_earlier_version_imports_its_packages_in_each_run(scheduled, monkeypatch):
-    monkeypatch.setattr(LoadScript, "_with_imports", lambda _, profile, __: profile)
+    monkeypatch.setattr(LoadScript, "with_imports", lambda _, profile, __: profile)
     start = scheduled()
     for found in (start().result(), start().result()):
         assert found["importer"] == found["pid"]

@@ -12,6 +12,7 @@ from meshflow.core.pools import demand_of
 from meshflow.errors import StopTask
 from meshflow.models import Action, TaskContext
 from meshflow.protocol.client_messages import AskStatus, NodeStatus
+from meshflow.protocol.needs import NO_NEEDS
 from meshflow.protocol.records import State
 from meshflow.session.connection.connect import open_mesh
 from tests.skips import STRESS
@@ -52,7 +53,7 @@ def test_pools_are_told_the_length_of_a_returned_list(mesh: RealMesh) -> None:
 
     def demand() -> int:
         answers = link.ask_each(nodes, lambda _, number: AskStatus(number, with_demand=True))
-        return demand_of([each for each in answers.values() if isinstance(each, NodeStatus)])["pool", ""]
+        return demand_of([each for each in answers.values() if isinstance(each, NodeStatus)])["pool", NO_NEEDS]
 
     run, config = mesh.client().submit(unserved), Config()
     config.load_from_dict({})
