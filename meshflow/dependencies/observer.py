@@ -476,7 +476,8 @@ class Observer:
         is_join = original is posixpath.join
 
         def call(*arguments: Any, **keywords: Any) -> object:
-            result: Any = simple_join(arguments) if is_join and not keywords else ""
+            # Outside of a task, no global is used: a finalizer may call this after Python has cleared the module.
+            result: Any = simple_join(arguments) if is_join and self._recording is not None and not keywords else ""
             try:
                 result = result or original(*arguments, **keywords)
             except BaseException as exc:
