@@ -1,12 +1,10 @@
 """The host of a real attempt: it records what the task depends on, and finds and keeps results."""
 
 from collections.abc import Sequence
-from typing import ClassVar
+from typing import TYPE_CHECKING, ClassVar
 
 from meshflow.attempts.attempt import AttemptEnd, TaskAttempt
 from meshflow.attempts.host import Body, EarlierResults, Execution, Host
-from meshflow.attempts.lookup import Lookup
-from meshflow.attempts.reuse import Miss
 from meshflow.attempts.run_client import RunClient
 from meshflow.dependencies.observer import observer
 from meshflow.models.task import BaseTask
@@ -16,6 +14,9 @@ from meshflow.protocol.outcomes import PLAIN, Outcome
 from meshflow.protocol.structs import replace
 from meshflow.tasks.mapping import Split
 from meshflow.tasks.step import Step
+
+if TYPE_CHECKING:
+    from meshflow.attempts.reuse import Miss
 
 
 class RecordingHost(Host, frozen=False, kw_only=True):
@@ -30,7 +31,7 @@ class RecordingHost(Host, frozen=False, kw_only=True):
     is_staged: bool = False
     """Whether the task has begun to work in a folder of its own."""
     has_executed: bool = False
-    misses: Sequence[Miss] = ()
+    misses: Sequence["Miss"] = ()
     """Why no earlier result has held, for each source that was asked."""
 
     def load_task(self, job: SingleJob, defined_as: str) -> BaseTask:
@@ -58,6 +59,8 @@ class RecordingHost(Host, frozen=False, kw_only=True):
         self.is_cached = attempt.options.cache
         if not (self.is_cached or job.called or (isinstance(job, InstanceJob) and job.is_reusing)):
             return None
+        from meshflow.attempts.lookup import Lookup  # Most tasks do not need it.
+
         lookup = Lookup(attempt, self.client)
         self.misses = lookup.misses
         return lookup

@@ -21,7 +21,6 @@ from meshflow.core.membership.membership import MemberFields
 from meshflow.core.membership.relaying import route, unwrap
 from meshflow.core.node import Node
 from meshflow.core.upkeep.schedules import is_request_of_loader
-from meshflow.core.worker import signals
 from meshflow.errors import StoreUnavailable
 from meshflow.event_log import log_event, log_problem
 from meshflow.ids import NodeId, is_calls, workflow_of
@@ -38,7 +37,7 @@ from meshflow.node.timer import LATE_S, Timer
 from meshflow.processes.supervisor.cache_service import ResultCache
 from meshflow.processes.supervisor.pool import SupervisorSettings
 from meshflow.processes.supervisor.supervisor import Supervisor
-from meshflow.protocol import folders, wire
+from meshflow.protocol import folders, node_actions, wire
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.blob_messages import AskBlob, BlobAt
 from meshflow.protocol.catalog import POOLS, SCHEDULES, Entry, Recurring, pools_in
@@ -614,7 +613,7 @@ class NodeLoop:
     ) -> None:
         """A task has sent a request to its run."""
         match action, arguments:
-            case signals.FETCH_DATA, {"key": str(key), "size_bytes": int(size_bytes), "inbox": str(inbox)}:
+            case node_actions.FETCH_DATA, {"key": str(key), "size_bytes": int(size_bytes), "inbox": str(inbox)}:
                 answer = partial(self._supervisor.answer, attempt, call, None)
                 self._supervisor.store_calls[attempt, call] = None
                 self._blobs.hand_over(attempt.run, Value(b"", key, size_bytes), NodeId(inbox), answer)
@@ -626,7 +625,7 @@ class NodeLoop:
                 server = folders.server_of(HostPath(host, path), self.node.membership.alive())
                 self._supervisor.answer(attempt, call, to_line(server).encode())
                 return
-            case signals.FIND_FILES, _:
+            case node_actions.FIND_FILES, _:
                 files = self._value_files()
                 self._supervisor.answer(attempt, call, None if files is None else bytes(files.folder))
                 return

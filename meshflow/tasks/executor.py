@@ -8,7 +8,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Self
 
-from meshflow.config.document import read_entry
 from meshflow.errors import UsageError
 
 KINDS = ("code", "subprocess", "docker", "notebook", "nbdocker")
@@ -57,6 +56,8 @@ class StepExecutor:
         Raises:
             BadExecutor: a key is missing, unknown or there twice, or a value is invalid.
         """
+        from meshflow.config.document import read_entry  # Task processes do not need it.
+
         fields = read_entry(document, "an executor", ("name", "type"), ("env", "vars", "volume"), ALIASES, BadExecutor)
         if "volume" in fields and fields["volume"] is None:
             raise BadExecutor(f"the volume of executor {fields['name']!r:.80} is empty; leave it out for the default")

@@ -6,7 +6,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Self
 
-from meshflow.config.document import read_entry
 from meshflow.errors import UsageError, WorkflowError
 from meshflow.moved import former_names
 from meshflow.protocol.older_fields import reads_older_fields
@@ -74,6 +73,8 @@ class Volume:
         Raises:
             BadVolume: a key is missing, unknown or duplicate, or a value is invalid.
         """
+        from meshflow.config.document import read_entry  # Task processes do not need it.
+
         return cls(**read_entry(document, "a volume", ("name", "url"), ("options",), ALIASES, BadVolume))
 
     def resolved_options(self) -> dict[str, Any]:

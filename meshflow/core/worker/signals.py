@@ -16,19 +16,10 @@ from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.effects import AnswerTask, Effect
 from meshflow.protocol.keys import call_key, start_key
 from meshflow.protocol.messages import Signal, SignalAnswer
+from meshflow.protocol.node_actions import LEND_SLOT, RECLAIM_SLOT
 from meshflow.protocol.records import Value
 from meshflow.protocol.structs import Struct, field
 from meshflow.protocol.task_calls import AWAIT_CALLS
-
-FETCH_DATA = "fetch_data"
-"""The action by which a task asks its node for the file of large data (`pickling/run_data.py`). It goes to no run."""
-
-FIND_FILES = "find_files"
-"""The action by which a task asks its node for the folder of the store's files (`store/value_files.py`)."""
-
-LEND_SLOT, RECLAIM_SLOT = "lend_slot", "want_slot"
-"""Messages from a task that only its node gets: the task waits for something of its own, and does not need its slot;
-the task no longer waits."""
 
 _WAITS = ("join_dags", AWAIT_CALLS)
 

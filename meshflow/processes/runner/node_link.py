@@ -20,7 +20,6 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext, supp
 from pathlib import Path
 
 from meshflow.attempts.run_client import CACHE, RunClient
-from meshflow.core.worker.signals import FETCH_DATA, FIND_FILES, LEND_SLOT, RECLAIM_SLOT
 from meshflow.dependencies.observer import observer
 from meshflow.errors import RequestFailed, StoreRefusal, StoreUnavailable
 from meshflow.fingerprints.digest import digest_of
@@ -53,6 +52,7 @@ from meshflow.protocol.attempts import CONFIRM
 from meshflow.protocol.client_messages import StoreAnswers
 from meshflow.protocol.jobs import DagJob, SingleJob
 from meshflow.protocol.limits import BEGIN
+from meshflow.protocol.node_actions import FETCH_DATA, FIND_FILES, LEND_SLOT, RECLAIM_SLOT
 from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.permits import USE_PERMIT
 from meshflow.protocol.records import State
