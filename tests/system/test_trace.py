@@ -1,4 +1,8 @@
-"""With `trace`, all that commands open and start counts."""
+"""With `trace`, all that commands open and start counts.
+
+A traced Python gets `-S`. Otherwise it searches the checkout for modules, and a new folder there, such as that of
+`make docs`, rightly repeats its step.
+"""
 
 import os
 import shutil
@@ -33,7 +37,7 @@ def function():
     Path("out/function").write_bytes(subprocess.check_output(command, shell=True))
 
 {WORKFLOW}\
-    step("computed", f"$python {{HERE}}/gain.py")()
+    step("computed", f"$python -S {{HERE}}/gain.py")()
     step("moved", f"(cd $$(echo {{HERE}}/cal) && ./tool)")()
     step("listed", f"sh {{HERE}}/list.sh")()
     step("optional", f"sh {{HERE}}/optional.sh")()
@@ -130,7 +134,7 @@ def test_a_container_cannot_be_traced() -> None:
 
 
 def test_a_module_of_the_run_that_a_traced_program_imports_holds_until_it_is_edited(mesh: RealMesh) -> None:
-    body = "subprocess.run([sys.executable, near.__file__], check=True)"
+    body = "subprocess.run([sys.executable, '-S', near.__file__], check=True)"
     mesh.write("flow.py", f"{HEAD}import near, sys\n@task(outputs=['o'])\ndef a():\n    {body}\n{WORKFLOW}    a()")
     source = f"import far\nif __name__ == '__main__': open('o', 'w'); open('{mesh.work}/ran', 'a').write('a')"
     mesh.write("near.py", source)
