@@ -133,7 +133,14 @@ def test_a_change_runs_the_task_again(study, change):
     assert [miss.reason for miss in attempt.misses] == ([] if reason is NOT_OFFERED else [reason])
 
 
-@pytest.mark.parametrize(("changes", "told"), [({}, []), ({"version": "2.0"}, ["fitter 1.0 (now 2.0)"])])
+HARMLESS = {
+    "nothing": ({}, []),
+    "the same compiled code": ({"factor": "(20 - 18)"}, []),
+    "package": ({"version": "2.0"}, ["fitter 1.0 (now 2.0)"]),
+}
+
+
+@pytest.mark.parametrize(("changes", "told"), HARMLESS.values(), ids=HARMLESS)
 def test_otherwise_the_result_holds_and_other_versions_are_named(study, changes, told):
     result, attempt = study.run_again(changes)
     assert result == plain(**FIRST)
