@@ -17,6 +17,7 @@ from meshflow.sources.snapshot import Snapshot
 from meshflow.sources.snapshot_builder import take_snapshot
 from meshflow.sources.source_files import imports_of
 from tests.durations import DurationsPlugin
+from tests.exclusive import ExclusivePlugin
 from tests.forking.plugin import ForkingPlugin
 from tests.long_shares import SHARE_COUNT, LongSharesPlugin
 from tests.patience import HANG_S, IS_LONG
@@ -116,6 +117,8 @@ def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(LongSharesPlugin(tuple(config.getoption("--long-share"))))
     config.pluginmanager.register(ForkingPlugin())
     config.pluginmanager.register(DurationsPlugin(config))
+    if hasattr(config, "workerinput"):
+        config.pluginmanager.register(ExclusivePlugin(config))
 
 
 @pytest.hookimpl(wrapper=True)

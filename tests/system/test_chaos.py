@@ -98,6 +98,7 @@ def lose_hosts(shell: RealMesh, *arguments: str, timeout: float) -> list[dict]:
 
 @STRESS
 @needs_program("mongod")
+@pytest.mark.exclusive
 def test_runs_go_on_when_the_host_of_the_primary_goes_silent_and_returns_empty(shell: RealMesh) -> None:
     (row,) = lose_hosts(shell, "--fault=wipe", "--victim=primary", timeout=3 * PATIENCE_S)
     assert row["pauses_s"][0] > 1, "an election takes longer, so the measure has missed it"
@@ -106,6 +107,7 @@ def test_runs_go_on_when_the_host_of_the_primary_goes_silent_and_returns_empty(s
 @LONG
 @needs_program("mongod")
 @pytest.mark.parametrize("fault", REPLICA_CELLS)
+@pytest.mark.exclusive
 def test_any_host_with_a_replica_may_be_lost_in_any_way(shell: RealMesh, fault: Fault) -> None:
     rows = lose_hosts(shell, f"--fault={fault.value}", "--rounds=4", timeout=6 * PATIENCE_S)
     assert sorted(row["victim"] for row in rows) == ["primary", "secondary"]
@@ -118,6 +120,7 @@ IN_CI = (Fault.DEAF, Fault.HANGING_DISK)
 @needs_program("mkfs.ext4")
 @pytest.mark.parametrize("store", ["embedded", pytest.param("replicated", marks=[LONG, needs_program("mongod")])])
 @pytest.mark.parametrize("fault", [pytest.param(each, marks=STRESS if each in IN_CI else LONG) for each in HALF_BROKEN])
+@pytest.mark.exclusive
 def test_a_host_that_half_works_harms_nobody_else(shell: RealMesh, fault: Fault, store: str) -> None:
     need_real_disks()
     done = shell.cli("chaos", "--half-broken", "--fault", fault.value, "--store", store, timeout=6 * PATIENCE_S)
