@@ -94,7 +94,7 @@ class DrivenDag:
 
     def begin(self, *, is_takeover: bool = False, now: float = 0.0) -> list[Effect]:
         """Take charge, and have written what that brings."""
-        effects = self.owner.begin([ME, ANN, BOB], is_takeover, now)
+        effects = self.owner.begin([ME, ANN, BOB], is_takeover, now, WALL)
         return effects + self.write(now).released
 
     def write(self, now: float = 0.0) -> Written:

@@ -57,7 +57,7 @@ STRANGER = NodeId("stranger")
 
 def test_the_tasks_without_parents_are_queued_first() -> None:
     driven = DrivenDag(dag("a b c", "a>b"))
-    assert driven.owner.begin([ANN], False, 0.0) == []
+    assert driven.owner.begin([ANN], False, 0.0, WALL) == []
     assert driven.write().entries == [TasksQueued((0, 2))]
     assert driven.queued() == [0, 2]
 
@@ -270,6 +270,31 @@ def test_failed_task_is_requeued_after_retry_delay_with_backoff() -> None:
     assert ending(driven.fold) == (State.FAILED, "task 'a' failed: broken")
 
 
+def after_failures(*ends: TaskEnded) -> DrivenDag:
+    driven = DrivenDag(dag("a", "", task("a", retries=3, retry_delay_s=10.0, backoff=3.0)), *ends, epoch=2)
+    driven.begin(now=100.0)
+    return driven
+
+
+@pytest.mark.parametrize(
+    ("ended_at", "rest_s"),
+    [(WALL - 4, 26.0), (WALL + 500, 30.0), (0.0, 30.0)],
+    ids=["in the delay", "by a clock that is ahead", "at an unknown time"],
+)
+def test_a_new_owner_waits_for_the_rest_of_a_retry_delay(ended_at: float, rest_s: float) -> None:
+    driven = after_failures(*[TaskEnded(0, number, State.FAILED, ended_at=ended_at, retry=True) for number in (1, 2)])
+    driven.owner.wake(99.9 + rest_s)
+    assert driven.queued() == []
+    driven.owner.wake(100.0 + rest_s)
+    assert driven.queued() == [0]
+
+
+def test_a_new_owner_repeats_no_retry_delay_that_is_over() -> None:
+    assert after_failures(TaskEnded(0, 1, State.FAILED, ended_at=WALL - 11, retry=True)).queued() == [0]
+    failure = TaskEnded(0, 1, State.FAILED, ended_at=WALL, retry=True)
+    assert after_failures(failure, TaskEnded(0, 2, State.LOST, retry=True)).queued() == [0]
+
+
 def test_retry_delay_expiring_after_task_ended_is_ignored() -> None:
     driven = DrivenDag(dag("a b", "", task("a", retries=1, retry_delay_s=10.0)))
     driven.begin()
@@ -422,7 +447,7 @@ def test_duplicate_reports_from_node_presumed_dead_are_applied_once() -> None:
 
 def test_requeue_reason_uses_node_id_when_name_is_unknown() -> None:
     driven = DrivenDag(dag("a"), started(0, 1, 1, STRANGER), epoch=2)
-    (event,) = driven.owner.begin([], False, 0.0)
+    (event,) = driven.owner.begin([], False, 0.0, WALL)
     assert event == Emit(JobRequeued(RUN, "a", 1, STRANGER, "attempt 1 on node stranger was lost: its node is gone"))
 
 
@@ -465,7 +490,7 @@ def test_running_chain_continues_on_its_node_after_takeover() -> None:
 
 def test_attempts_of_nodes_that_are_gone_already_are_queued_again() -> None:
     driven = DrivenDag(dag("a b"), started(0, 1, 1, STRANGER), started(1), epoch=2)
-    driven.owner.begin([ME, ANN], True, 0.0)
+    driven.owner.begin([ME, ANN], True, 0.0, WALL)
     written = driven.write()
     assert [entry.task for entry in written.entries if isinstance(entry, TaskEnded)] == [0]
     driven.owner.wake(0.3)
@@ -755,7 +780,7 @@ def test_aborted_task_is_not_retried() -> None:
 
 def test_the_record_does_not_become_final_if_the_log_refuses_the_end() -> None:
     driven = DrivenDag(dag(""))
-    driven.owner.begin([ANN], False, 0.0)
+    driven.owner.begin([ANN], False, 0.0, WALL)
     (ask,) = driven.owner.flush(0.0, WALL)
     assert isinstance(ask, Ask)
     assert not any(isinstance(request, UpdateRun) and request.state is not None for request in ask.requests)

@@ -18,7 +18,7 @@ from meshflow.protocol.structs import replace
 from meshflow.protocol.task_calls import AWAIT_CALLS, CALL, CallEnds, CancelCall, ReadEnds, StartCall
 from meshflow.version import BUILD
 from tests.core.builders import ANN, BOB, ME, RUN, member
-from tests.core.driven import DrivenDag
+from tests.core.driven import WALL, DrivenDag
 
 ALONE = Limit(1, 0, 0.0, "fit").text
 ROOTS = DagSpec(
@@ -45,7 +45,7 @@ class Calling:
         self.driven = DrivenDag(ROOTS, *self.entries, epoch=self.epoch, **self.settings)
         self.driven.dispatcher.set_members([member(node, build=BUILD) for node in (ME, ANN, BOB)])
         self.owner, self.fold = self.driven.owner, self.driven.fold
-        self.owner.begin([ME, ANN, BOB], False, 0.0)
+        self.owner.begin([ME, ANN, BOB], False, 0.0, WALL)
         self.settle()
 
     def settle(self):

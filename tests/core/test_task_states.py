@@ -10,7 +10,7 @@ from meshflow.protocol.records import State, Stop
 from meshflow.protocol.waits import TaskState
 from tests import state_diagram
 from tests.core.builders import ANN, BOB, ME, attempt, dag, finished, task
-from tests.core.driven import DrivenDag
+from tests.core.driven import WALL, DrivenDag
 
 
 def problems(driven):
@@ -28,7 +28,7 @@ def test_a_task_passes_one_hold_after_the_other():
     driven = DrivenDag(dag("a b c", "a>c", task("a", limit=limit), task("b", limit=limit)), epoch=2)
     driven.owner.pause(True)
     driven.owner.doubt(0.0)
-    driven.owner.begin([ME, ANN, BOB], True, 0.0)
+    driven.owner.begin([ME, ANN, BOB], True, 0.0, WALL)
     assert states(driven) == "UNLOGGED UNLOGGED UPSTREAM"
     driven.write()
     assert states(driven) == "TAKEOVER TAKEOVER UPSTREAM"

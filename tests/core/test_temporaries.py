@@ -13,7 +13,7 @@ from meshflow.protocol.messages import Cancel
 from meshflow.protocol.records import State, Temporary, Value
 from meshflow.version import BUILD
 from tests.core.builders import ANN, BOB, ME, dag, dag_record, ending, finished, member, task
-from tests.core.driven import DrivenDag
+from tests.core.driven import WALL, DrivenDag
 
 GROUPS = ((0, 1), (2,), (3, 4))
 READS = {"trim": (), "align": ("trim",), "stats": ("trim",), "index": ("align",), "merge": ("align", "index")}
@@ -108,7 +108,7 @@ class World:
             fold = DagRun(spec, keeps_ends=False, keep_going=True)
             driven = DrivenDag(spec, *log, fold=fold, epoch=epoch, adopt_s=0.0, record=dag_record(keep_going=True))
             driven.dispatcher.set_members([member(node, build=BUILD) for node in (ME, ANN, BOB)])
-            effects = driven.owner.begin([ME, ANN, BOB], epoch > 1, 0.0)
+            effects = driven.owner.begin([ME, ANN, BOB], epoch > 1, 0.0, WALL)
             for node in (ME, ANN, BOB) if epoch > 1 else ():
                 effects += driven.owner.liveness.on_holding(node, [job.attempt for job in jobs if node == ANN], 0.0)
             while True:

@@ -36,6 +36,7 @@ from meshflow.core.owner.task_placement import TaskPlacement
 from meshflow.core.owner.task_queueing import TaskQueueing
 from meshflow.core.owner.task_states import PAUSED, QUEUED, TAKEOVER
 from meshflow.core.run.dagrun import DagRun
+from meshflow.core.run.retries import open_delays
 from meshflow.ids import NodeId, workflow_of
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.effects import Effect
@@ -104,12 +105,14 @@ class DagOwner:
 
     # --- input ---
 
-    def begin(self, members: Sequence[NodeId], is_takeover: bool, now: float) -> list[Effect]:
+    def begin(self, members: Sequence[NodeId], is_takeover: bool, now: float, wall_at: float) -> list[Effect]:
         """Continue the run from the state of the fold. `members` are alive."""
         if self._record.owner == self.log.me:  # No entry is urgent, so a short run writes everything at once.
             self.writer.gather(now, is_first=True)
         for task, (attempt, epoch, node) in self.fold.started_on.items():
             self.active.put(Attempt(self.run, task, attempt, epoch), node, now)
+        for task, rest_s in open_delays(self.fold, wall_at).items():
+            self.scheduler.delay(task, now + rest_s)
         effects = self._takeover.begin(members, self._settings.adopt_s, now) if is_takeover else []
         if self._record.stop is not Stop.NONE:
             effects += self.ask_stop(self._record.stop, read_stop(self._record))

@@ -542,7 +542,7 @@ class Owner:
         if parent is not None:
             relay.redirect(self.me)
             parent.dag_owned(dag_run_name(load.run), self.me)
-        return dag.begin([member.id for member in self._members], log.epoch > 1, now)
+        return dag.begin([member.id for member in self._members], log.epoch > 1, now, self._wall.at(now))
 
     # --- the log ---
 

@@ -189,12 +189,16 @@ class DagScheduler:
         if self.states.codes[task] not in (RUNNING, CHAINED):
             return
         if retry_at is not None:
-            self._retry_at = self._retry_at or Deadlines()
-            self._retry_at.set(task, retry_at)
+            self.delay(task, retry_at)
         if self.fold.is_open(task):
             self._route((task,), is_new=True)
         else:
             self.states.move((task,), ENDED if self._has_ended(task) else UPSTREAM)
+
+    def delay(self, task: int, retry_at: float) -> None:
+        """If the task becomes ready before this time, it waits in BACKOFF."""
+        self._retry_at = self._retry_at or Deadlines()
+        self._retry_at.set(task, retry_at)
 
     def _route(self, tasks: Sequence[int], *, is_new: bool = False) -> None:
         """Give each task the state of its first hold, or queue it. `is_new`: the log must say that the tasks wait."""

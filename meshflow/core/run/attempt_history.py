@@ -1,6 +1,7 @@
 """Why the tasks of a dag run have had further attempts, and what this means for their needs and their calls."""
 
 from collections import Counter
+from typing import NamedTuple
 
 from meshflow.core.run.needs import RunNeeds
 from meshflow.core.run.task_calls import TaskCalls
@@ -11,6 +12,14 @@ from meshflow.protocol.outcomes import Cause
 from meshflow.protocol.records import State, TaskEnded
 
 
+class Failure(NamedTuple):
+    """An attempt that has failed, and is repeated after its task's delay."""
+
+    attempt: int
+    ended_at: float
+    """Wall clock of the executing host; 0: unknown."""
+
+
 class AttemptHistory:
     """Counts by task. An attempt that was returned before it started counts nowhere."""
 
@@ -19,6 +28,7 @@ class AttemptHistory:
         self._calls = calls
         self.failures: Counter[int] = Counter()
         """The attempts that failed and were repeated."""
+        self.last_failures: dict[int, Failure] = {}
         self.losses: Counter[int] = Counter()
         """The attempts and results that were lost."""
         self.resumes: Counter[int] = Counter()
@@ -42,6 +52,7 @@ class AttemptHistory:
             self._needs.note_raise(task, read_needs(end.needs))
         elif end.state is State.FAILED and not end.is_excused:
             self.failures[task] += 1
+            self.last_failures[task] = Failure(end.attempt, end.ended_at)
             self._calls.supersede_failed(task)
 
     def undo_loss(self, task: int, attempt: int, node: NodeId) -> None:

@@ -168,3 +168,17 @@ def returned_entry(
 def retry_wait_s(spec: TaskSpec, failures: int) -> float:
     """Seconds to wait before a task is repeated after this number of failures, which is at least one."""
     return Repeats(spec.retries, spec.retry_delay_s, spec.backoff).delay_s(failures)
+
+
+def open_delays(fold: DagRun, wall_at: float) -> dict[int, float]:
+    """The seconds that tasks must still wait for their next attempts, according to the log. Whatever the clocks say,
+    this is never more than a whole delay."""
+    delays = {}
+    for task, failure in fold.history.last_failures.items():
+        if fold.attempts[task] != failure.attempt or fold.states[task].is_final:
+            continue
+        passed_s = max(0.0, wall_at - failure.ended_at) if failure.ended_at else 0.0
+        rest_s = retry_wait_s(fold.spec_of(task), fold.history.failures[task]) - passed_s
+        if rest_s > 0:
+            delays[task] = rest_s
+    return delays
