@@ -13,7 +13,7 @@ import pytest
 DURATIONS = Path(__file__).with_name("durations.txt")
 MAIN_FEATURES = Path(__file__).with_name("main_features.txt")
 
-SLOW_COUNT = 1350
+SLOW_COUNT = 1420
 """So many tests count as slow. A limit in seconds would depend on the machine that has recorded them."""
 
 _LONG_S = 60.0
