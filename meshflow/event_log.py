@@ -65,7 +65,7 @@ def log_event(event: Event, build: int = 0) -> None:
         relation = "lacks features of this one" if event.member.build < build else "has features that this one lacks"
         log_problem(
             f"node {event.member.name} has a version of MeshFlow that {relation}; "
-            "only nodes with all features manage runs; upgrade the others"
+            "the newest nodes that serve a run's queue manage it; upgrade the others"
         )
 
 
