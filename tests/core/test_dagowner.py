@@ -289,6 +289,16 @@ def test_a_new_owner_waits_for_the_rest_of_a_retry_delay(ended_at: float, rest_s
     assert driven.queued() == [0]
 
 
+def test_a_new_owner_waits_for_the_retry_delay_of_a_row() -> None:
+    split = TaskEnded(0, 1, State.COMPLETED, rows=(Value(b"x"), Value(b"y")))
+    failure = TaskEnded(2, 1, State.FAILED, ended_at=WALL - 4, retry=True)
+    driven = DrivenDag(dag("a", "", task("a", splits=(), retries=1, retry_delay_s=10.0)), split, failure, epoch=2)
+    driven.begin()
+    assert driven.queued() == [1]
+    driven.owner.wake(6.0)
+    assert driven.queued() == [2]
+
+
 def test_a_new_owner_repeats_no_retry_delay_that_is_over() -> None:
     assert after_failures(TaskEnded(0, 1, State.FAILED, ended_at=WALL - 11, retry=True)).queued() == [0]
     failure = TaskEnded(0, 1, State.FAILED, ended_at=WALL, retry=True)

@@ -178,7 +178,7 @@ def open_delays(fold: DagRun, wall_at: float) -> dict[int, float]:
         if fold.attempts[task] != failure.attempt or fold.states[task].is_final:
             continue
         passed_s = max(0.0, wall_at - failure.ended_at) if failure.ended_at else 0.0
-        rest_s = retry_wait_s(fold.spec_of(task), fold.history.failures[task]) - passed_s
+        rest_s = retry_wait_s(fold.tasks.shapes[task], fold.history.failures[task]) - passed_s
         if rest_s > 0:
             delays[task] = rest_s
     return delays
