@@ -3,29 +3,26 @@
 from collections import Counter
 from collections.abc import Iterator, Sequence
 
-from meshflow.core.dispatch.constraints import match, requirements
-from meshflow.core.dispatch.dispatch import Dispatcher
+from meshflow.core.owner.loans import Loans
 from meshflow.core.owner.owner_settings import OwnerSettings
 from meshflow.core.run.dagrun import DagRun
 from meshflow.core.run.task_calls import Caller
 from meshflow.errors import PeerError, UsageError
-from meshflow.ids import RunId
 from meshflow.protocol import wire
 from meshflow.protocol.graph import DagSpec, TaskSpec, check
-from meshflow.protocol.job_adapter import read_needs, write_loans
+from meshflow.protocol.job_adapter import write_loans
 from meshflow.protocol.limits import limit_of
-from meshflow.protocol.needs import Loan, Needs
 from meshflow.protocol.records import Stop, TaskCalled
 from meshflow.protocol.task_calls import StartCall
-from meshflow.protocol.waits import Mismatch
 
 
 class CallAdmission:
-    """For the dag run `run`, whose state is `fold`."""
+    """For the dag run whose state is `fold`."""
 
-    def __init__(self, run: RunId, fold: DagRun, dispatcher: Dispatcher, settings: OwnerSettings) -> None:
-        self._fold, self._dispatcher, self._settings = fold, dispatcher, settings
-        self._run = run
+    def __init__(self, fold: DagRun, loans: Loans, settings: OwnerSettings) -> None:
+        self._fold = fold
+        self._loans = loans
+        self._settings = settings
         self._taken = dict.fromkeys(fold.tasks.names)
         self._counts: Counter[str] = Counter()
 
@@ -41,8 +38,8 @@ class CallAdmission:
         is_cleanup |= fold.tasks.shapes[task].always or task in fold.calls.cleanups
         if fold.stop is Stop.CANCEL or (fold.stop is Stop.STOP and not is_cleanup):
             return None
-        lent = self.lent_by(task)
-        for problem in (*self._problems(task, own), *self._lending_problems(task, own, caller, lent)):
+        lent = self._loans.lent_by(task)
+        for problem in (*self._problems(task, own), *self._loans.problems(task, own, caller, lent)):
             raise UsageError(f"task {spec.result!r} cannot be called: {problem}")
         if 0 < request.position <= caller.unrepeatable[spec.result]:
             raise UsageError(
@@ -56,40 +53,6 @@ class CallAdmission:
         return TaskCalled(
             task, request.key, request.site, *definition, request.label, is_cleanup, kept_wait, write_loans(lent)
         )
-
-    def lent_by(self, task: int) -> tuple[Loan, ...]:
-        """What the calls of the running attempt at a task may borrow, from this task or from its callers."""
-        fold, (attempt, _, _) = self._fold, self._fold.started_on.get(task, (0, 0, ""))
-        inherited = fold.calls.of_task[task].lent if task in fold.calls.of_task else ()
-        own = fold.needs.of(task, fold.tasks.shapes[task]).lent_by(self._run, task, attempt)
-        nearest = {loan.name: loan for loan in (*inherited, *own)}
-        return tuple(sorted(nearest.values()))
-
-    def _lending_problems(
-        self, task: int, own: Sequence[TaskSpec], caller: Caller, lent: tuple[Loan, ...]
-    ) -> Iterator[str]:
-        fold = self._fold
-        for name, count, _ in lent:
-            if caller.unrepeatable_lent not in ((), lent):
-                yield (
-                    f"its caller was interrupted while it held {name!r}, so all its calls would run again, but one of "
-                    "them has at_most_once"
-                )
-            for child in [each for each in own if name in read_needs(each.needs).amounts]:
-                needs = read_needs(child.needs)
-                if (needed := needs.amounts[name]) > count:
-                    yield f"{child.name!r} needs {name}={needed}, but its caller holds only {name}={count}"
-                lender = next(each for each in self._with_callers(task) if name in self._declared_needs(each).amounts)
-                if lender in fold.started_on and (node := self._dispatcher.members.get(fold.started_on[lender][2])):
-                    mismatches = match(requirements(child.queue, needs, child.at_most_once), [node]).mismatches
-                    if mismatches.get(node.id, Mismatch.DRAINING) is not Mismatch.DRAINING:
-                        yield (
-                            f"{child.name!r} needs {name!r}, which its caller holds on node {node.name}, but cannot "
-                            "run there; give the caller the same queue, or take this need from the caller"
-                        )
-
-    def _declared_needs(self, task: int) -> Needs:
-        return self._fold.needs.of(task, self._fold.tasks.shapes[task]).declared
 
     def _problems(self, task: int, own: Sequence[TaskSpec]) -> Iterator[str]:
         calls, settings = self._fold.calls, self._settings

@@ -13,6 +13,7 @@ from typing import NamedTuple, assert_never, cast
 from meshflow.core.dispatch.dispatch import Dispatcher
 from meshflow.core.owner.attempts import Attempts
 from meshflow.core.owner.call_admission import CallAdmission
+from meshflow.core.owner.loans import Loans
 from meshflow.core.owner.owner_settings import OwnerSettings
 from meshflow.core.owner.scheduler import DagScheduler
 from meshflow.core.run.call_files import with_files
@@ -67,7 +68,8 @@ class CallHandler:
         self._diverged: dict[int, int] = {}
         """For each caller, the last restart after which it has made a call that no earlier attempt had made."""
         self._scheduler, self._attempts, self._fold = scheduler, attempts, scheduler.fold
-        self._admission = CallAdmission(scheduler.log.run, scheduler.fold, dispatcher, settings)
+        self._loans = Loans(scheduler.log.run, scheduler.fold, dispatcher)
+        self._admission = CallAdmission(scheduler.fold, self._loans, settings)
 
     def signal(self, sender: NodeId, signal: Signal, task: int) -> None:
         """Process a signal of the current attempt of a task."""
@@ -149,22 +151,14 @@ class CallHandler:
         while fold.calls.changed:
             task, _ = fold.calls.changed.popitem()
             caller, waiter = fold.calls.callers[task], self.waiters.pop(task, None)
-            self._cancel_unprotected(task, caller)
+            for call in self._loans.unprotected_calls(task, caller):
+                self._cancel(call, f"cancelled, because its caller {fold.tasks.names[task]!r} has lost its resources")
             if not fold.states[task].is_final:
                 if waiter is not None:
                     self._answer(waiter.sender, waiter.key, self._ends(caller, waiter.start))
             elif fold.stop is Stop.NONE:
                 for call in [call for call in caller.open.values() if not call.is_cleanup]:
                     self._cancel(call, f"cancelled, because its caller {fold.tasks.names[task]!r} has ended")
-
-    def _cancel_unprotected(self, task: int, caller: Caller) -> None:
-        """Invariant 4. The calls of earlier attempts are the first open ones."""
-        fold = self._fold
-        if not caller.open or not (lent := next(iter(caller.open.values())).lent):
-            return
-        if fold.states[task].is_final or lent != self._admission.lent_by(task):
-            for call in [call for call in caller.open.values() if call.lent == lent]:
-                self._cancel(call, f"cancelled, because its caller {fold.tasks.names[task]!r} has lost its resources")
 
     def _cancel(self, call: Call, why: str) -> None:
         """Later tasks go first, so that no cancellation makes a task of the call ready."""
