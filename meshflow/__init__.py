@@ -50,6 +50,7 @@ if TYPE_CHECKING:
     from meshflow.tasks.output_marks import directory, optional, temp
     from meshflow.tasks.sheet_reader import read_rows
     from meshflow.tasks.shell_task import ShellTask
+    from meshflow.tasks.sleeping import sleep
     from meshflow.tasks.wait_task import wait_for
     from meshflow.views.output import Line
     from meshflow.views.plan import RunPlan
@@ -112,6 +113,7 @@ __all__ = [
     "read_params",
     "read_rows",
     "shared_client",
+    "sleep",
     "task",
     "temp",
     "wait",
@@ -159,6 +161,7 @@ _NAMES = {
     "tasks.output_marks": "directory optional temp",
     "tasks.sheet_reader": "read_rows",
     "tasks.shell_task": "ShellTask",
+    "tasks.sleeping": "sleep",
     "tasks.wait_task": "wait_for",
     "views.output": "Line",
     "views.plan": "RunPlan",

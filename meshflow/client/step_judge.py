@@ -93,6 +93,8 @@ class StepJudge:
         name = self._fold.tasks.names[self._fold.mapped_of(task)]
         if name in self._directives.again:
             return Prospect.RUN, _ASKED
+        if self._fold.tasks.shapes[task].is_sleep:
+            return Prospect.RUN, "it sleeps"
         if wait_name := self._fold.tasks.shapes[task].wait_name:
             return Prospect.RUN, f"it waits until a value for {wait_name!r} is sent"
         if bundle.is_cached(name):

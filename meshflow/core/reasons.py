@@ -48,6 +48,7 @@ CODES = {
     "watching": "A watch waits for files.",
     "watch_problem": "A watch cannot read its folder, or a file in it.",
     "waiting_for_value": "A `wait_for` waits until a value is sent.",
+    "sleeping": "A `sleep` waits for its deadline.",
     "paused_run": "The run is paused, so no task starts.",
     "starting": "A node is about to take it.",
     "store_unreachable": "The store does not answer. All runs pause until it does.",
@@ -297,13 +298,17 @@ def waits_of(dag: "DagRun", nodes: Sequence[Node]) -> TaskWaits:
 
 
 def awaited_value(task: Task) -> ValueWait | None:
-    """The wait of a task that needs a value now."""
+    """The wait of a task that needs a value now, or sleeps."""
     return task.wait if task.wait and not task.wait.is_over and task.state is State.QUEUED else None
 
 
 def of_waiting(task: Task, subject: str, nodes: Sequence[Node], wait: Wait = UNKNOWN_WAIT) -> Reason:
     """Why a task waits that is ready. The times of BACKOFF and PAUSED are in the store: see `of_task` and `within`."""
     if task.wait and (own := awaited_value(task)):
+        if own.is_sleep and own.until is not None:
+            return Reason(
+                "sleeping", subject, f"sleeps until {_format_time(own.until, own.since)}", own.since, own.until
+            )
         text = f"waits until a value for {own.name!r} is sent"
         text += "" if own.until is None else f", or times out at {_format_time(own.until, own.since)}"
         return Reason("waiting_for_value", subject, text, own.since, own.until, own.command)
@@ -829,6 +834,8 @@ def _of_foreground(run: Run, subject: str) -> Reason:
     running, waits = _of_running(run), of_tasks([task for task in run.tasks if task.wait and awaited_value(task)], ())
     is_idle = all(each.code == WAITING_FOR_CALLS for each in running)
     code, verb = ("waiting_for_value", "waits") if waits and is_idle else ("running", "runs")
+    if waits and is_idle and all(each.code == "sleeping" for each in waits):
+        code = "sleeping"
     text = f"{verb} in the terminal of `meshflow run`"
     return Reason(code, subject, text, run.created_at, because=(*running, *waits))
 

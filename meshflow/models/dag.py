@@ -305,6 +305,7 @@ def _shape(task: BaseTask, payload: str, fingerprint: str, *, persist: bool) -> 
         wait_s=task._wait_s,
         wait_type=task._wait_type,
         may_lend=bool(read_needs(needs).named) and task._has_callees(),
+        is_sleep=task._sleep_place is not None,
     )
 
 

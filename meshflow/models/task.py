@@ -156,6 +156,8 @@ class BaseTask:
     _wait_name = _wait_type = ""
     _wait_s: float | None = None
     """As in `TaskSpec`."""
+    _sleep_place: str | None = None
+    """For a `sleep`: its place in the code of its caller, if it has a caller. None: it is no sleep."""
     _job_need_functions: Mapping[str, Callable[..., object]] = {}
     _state = TaskState.Init
     _is_skipped = False

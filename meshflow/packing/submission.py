@@ -106,7 +106,7 @@ class Submission:
     @property
     def has_waits(self) -> bool:
         """Whether a workflow function has called `wait_for`."""
-        return any(shape.wait_name for dag in self.dags.values() for shape in dag.spec.kinds)
+        return any(shape.takes_value for dag in self.dags.values() for shape in dag.spec.kinds)
 
 
 class CodeSource(NamedTuple):

@@ -109,6 +109,13 @@ class TaskSpec(NamedTuple):
     """Whether a call has created it, as in a workflow function, so that each argument from a task is an edge."""
     may_lend: bool = False
     """Whether it needs named resources, and refers to tasks that it may call."""
+    is_sleep: bool = False
+    """Whether its wait is a `sleep`, which takes no value, and completes after `wait_s`."""
+
+    @property
+    def takes_value(self) -> bool:
+        """Whether it is a `wait_for`."""
+        return bool(self.wait_name) and not self.is_sleep
 
 
 def changes(values: Sequence[object], differ: Callable[[object, object], bool] = ne) -> Iterator[int]:

@@ -32,6 +32,7 @@ class ValueWait(Struct, tag=176):
     """The position of the value in the inbox."""
     context: str = ""
     """Of a wait that a task has called (`core/owner/wait_contexts.py`)."""
+    is_sleep: bool = False
 
 
 def inbox_of(run: RunId) -> RunId:

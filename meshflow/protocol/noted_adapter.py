@@ -71,6 +71,8 @@ def as_noted(entry: TypedEntry) -> Noted:
 
 
 def _describe_wait(wait: ValueWait) -> str:
+    if wait.is_sleep:
+        return "its sleep is over" if wait.is_over else f"sleeps for {(wait.until or 0.0) - wait.since:g} s"
     if not wait.is_over:
         return f"waits for a value; to send it: {wait.command}"
     if wait.value is None:

@@ -43,6 +43,16 @@ class WiredCall(NamedTuple):
         """The tasks without the placeholders."""
         return [task for task in self.dag.tasks if task.name not in self.arguments]
 
+    @property
+    def is_wait(self) -> bool:
+        """Whether it only waits for values, or sleeps."""
+        return all(task._is_wait for task in self.tasks)
+
+    @property
+    def is_sleep(self) -> bool:
+        """Whether it only sleeps."""
+        return all(task._sleep_place is not None for task in self.tasks)
+
 
 def evaluated(argument: Any) -> Any:
     """The argument, or the elements of a generator, which may call tasks itself."""
@@ -91,6 +101,8 @@ def _result_of(wiring: Wiring, returned: Any, queue: str) -> Handle[Any]:
 
 def given_to(task: BaseTask) -> object:
     """Its arguments, without the lists of a map, so that a retry finds its rows if others were added or removed."""
+    if task._sleep_place:
+        return task.name, task._sleep_place
     own = vars(task)
     return task.name, own.get("_arguments"), own.get("_keywords"), task.job_options.at_most_once and own.get("_lists")
 

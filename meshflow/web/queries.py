@@ -272,7 +272,7 @@ def run(context: QueryContext, request: QueryRequest) -> Document:
         content["now"] = None if view.state.is_final else summary_document(context.summaries.of_view(view, reports))
         content["work"] = _work(view)
         waits = (awaited_value(task) for dag in view.dags.values() for task in dag.tasks if task.wait)
-        content["waits_for"] = [*{wait.name: None for wait in waits if wait}]
+        content["waits_for"] = [*{wait.name: None for wait in waits if wait and not wait.is_sleep}]
         content["first_failure"] = _first_failure(view)
         for dag, own in zip(content["dags"], view.dags.values(), strict=True):
             dag["states"] = own.states()

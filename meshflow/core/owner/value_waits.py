@@ -119,6 +119,8 @@ class ValueWaits:
         shape = self._fold.tasks.shapes[task]
         command = f"meshflow send {workflow_of(self._run)} {shlex.quote(shape.wait_name)} VALUE"
         until = None if shape.wait_s is None else wall_at + shape.wait_s
+        if shape.is_sleep:
+            return WaitChanged(task, ValueWait(shape.wait_name, wall_at, until, "", is_sleep=True))
         wait = ValueWait(shape.wait_name, wall_at, until, command, context=self._contexts.of(task))
         return WaitChanged(task, wait)
 

@@ -64,7 +64,7 @@ def repeated_values(inbox: Sequence[Batch], dags: Collection[OldDag]) -> list[Ba
             is_input = task.caller is None and (number not in callers or dag.history.place(number)[0] in parents)
             if is_input and _position(dag, number) < math.inf and not dag.keeps(number):
                 return []
-            if task.wait and task.state is State.COMPLETED:
+            if task.wait and task.wait.seq >= 0 and task.state is State.COMPLETED:
                 contexts[task.wait.context] = task.wait.seq
     return [
         replace(inbox[seq], entries=(as_noted(replace(value, context=context)),))

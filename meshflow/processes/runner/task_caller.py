@@ -52,7 +52,6 @@ from meshflow.tasks.callees import own_functions
 from meshflow.tasks.deferred_calls import DeferredCalls, WorkflowCall
 from meshflow.tasks.mapping import with_own_streams
 from meshflow.tasks.step import Step
-from meshflow.tasks.wait_task import WaitTask
 
 if TYPE_CHECKING:
     from meshflow.processes.runner.awaited_calls import AwaitedCalls
@@ -225,10 +224,11 @@ class TaskCaller:
 
     def _track(self, key: str, call: WiredCall) -> None:
         self._unread[key] = None
-        self._requests.note_made(key)
+        if not call.is_sleep:  # An approval does not depend on how often its caller has slept.
+            self._requests.note_made(key)
         for earlier in call.arguments.values():
             self._unused_waits.pop(earlier._key, None)
-        if all(isinstance(task, WaitTask) for task in call.tasks):
+        if call.is_wait:
             self._unused_waits[key] = None
 
     def cancel(self, key: str, *, is_dropped: bool = False) -> None:

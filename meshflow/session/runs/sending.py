@@ -72,13 +72,13 @@ def _waits_of(run: "RunHandle", view: RunView) -> list[tuple[TaskSpec, bool]]:
         (dag.spec_of(number), not task.state.is_final and not (task.wait and task.wait.is_over))
         for dag in dags
         for number, task in enumerate(dag.tasks)
-        if dag.spec_of(number).wait_name
+        if dag.spec_of(number).takes_value
     ]
     stored = run.session.ask(GetBlob(run.id, "workflow"))
     names = wire.decode(WorkflowSpec, stored).dags if isinstance(stored, bytes) else ()
     for name in {*names} - {dag.dag for dag in dags}:
         if isinstance(stored := run.session.ask(GetBlob(run.id, f"dag/{name}")), bytes):
-            found += [(spec, True) for spec in wire.decode(DagDefinition, stored).spec.tasks if spec.wait_name]
+            found += [(spec, True) for spec in wire.decode(DagDefinition, stored).spec.tasks if spec.takes_value]
     return found
 
 
