@@ -64,6 +64,11 @@ class TaskAttempt(Struct, frozen=False, kw_only=True):
         return [path for path, _, _ in self.task._used_folders()]
 
     @property
+    def may_suspend(self) -> bool:
+        """The option `suspend`."""
+        return self.task._may_suspend
+
+    @property
     def call_defaults(self) -> bytes:
         """The pickled defaults for the tasks that it calls."""
         return self.task._defaults

@@ -302,6 +302,11 @@ def awaited_value(task: Task) -> ValueWait | None:
     return task.wait if task.wait and not task.wait.is_over and task.state is State.QUEUED else None
 
 
+def is_suspended(task: Task) -> bool:
+    """Whether a caller waits for its calls without a process."""
+    return task.outcome.cause is Cause.SUSPENDED and task.state is State.QUEUED
+
+
 def of_waiting(task: Task, subject: str, nodes: Sequence[Node], wait: Wait = UNKNOWN_WAIT) -> Reason:
     """Why a task waits that is ready. The times of BACKOFF and PAUSED are in the store: see `of_task` and `within`."""
     if task.wait and (own := awaited_value(task)):
@@ -312,6 +317,8 @@ def of_waiting(task: Task, subject: str, nodes: Sequence[Node], wait: Wait = UNK
         text = f"waits until a value for {own.name!r} is sent"
         text += "" if own.until is None else f", or times out at {_format_time(own.until, own.since)}"
         return Reason("waiting_for_value", subject, text, own.since, own.until, own.command)
+    if is_suspended(task):
+        return Reason(WAITING_FOR_CALLS, subject, "is suspended, and waits for its calls", task.queued_at)
     match wait.state:
         case TaskState.LIMITED if task.limit:
             return _of_limit(task, subject)
@@ -608,13 +615,16 @@ def open_calls(tasks: Sequence[Task]) -> dict[int, list[int]]:
 
 
 def of_activities(dag: "DagRun", nodes: Sequence[Node]) -> dict[int, Reason]:
-    """By number, the reasons of the running tasks that wait for their calls or report progress. Without a report of
+    """By number, the reasons of the tasks that wait for their calls or report progress. Without a report of
     its node, a task with open calls is taken to wait for them."""
     calls, by_name, found = open_calls(dag.tasks), {node.name: node for node in nodes}, {}
     reporting = [number for node in nodes for run, number in node.progress if run == dag.run]
     for number in sorted({*calls, *reporting}):
-        if number >= len(dag.tasks) or (task := dag.tasks[number]).state is not State.RUNNING:
+        if number >= len(dag.tasks):
             continue  # The log and the nodes were read at different times.
+        task = dag.tasks[number]
+        if task.state is not State.RUNNING and not is_suspended(task):
+            continue
         node, key = by_name.get(task.node), (dag.run, number)
         progress = node.progress.get(key) if node else None
         if (own := calls.get(number)) and (node is None or key in node.lending):
@@ -625,7 +635,8 @@ def of_activities(dag: "DagRun", nodes: Sequence[Node]) -> dict[int, Reason]:
         else:
             continue
         text = f"is at {_progress_text(*progress)} and {text}" if progress else text
-        found[number] = Reason(code, subject_of(task), text, task.started_at)
+        text = f"is suspended, and {text}" if is_suspended(task) else text
+        found[number] = Reason(code, subject_of(task), text, task.started_at or task.queued_at)
     return found
 
 

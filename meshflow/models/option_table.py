@@ -139,6 +139,7 @@ OPTIONS = {
     "always": Option(bool, False, _IN_RUNS),
     "skip_failed": Option(bool, False, _IN_RUNS),
     "resumes": Option(count, 0, _IN_RUNS),
+    "suspend": Option(_flag, False, _IN_RUNS),
     "concurrency": Option(lambda value: count(value, 1), None, _IN_RUNS),
     "rate": Option(_rate, None, _IN_RUNS),
     "callback_init": Option(_function, None, _IN_RUNS),
@@ -212,7 +213,7 @@ def read_options(subject: str, named: Mapping[str, Any]) -> dict[str, Any]:
         is_absent = value is None and option.default is None
         if not is_absent and not (option.is_per_element and callable(value)):
             values[name] = read(f"{subject}: {name}", option.reader, value)
-    for name in ("retries", "resumes"):
+    for name in ("retries", "resumes", "suspend"):
         if values.get("at_most_once") and values.get(name):
             raise UsageError(
                 f"{subject} has at_most_once, which allows one attempt, and {name}={values[name]}; choose one"

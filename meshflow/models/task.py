@@ -74,6 +74,7 @@ _NOT_FINGERPRINTED = frozenset(
     "_job_environment",
     "_job_resumes",
     "_job_limit",
+    "_may_suspend",
     "_retry_on",
     "_trace",
     "_is_eager",
@@ -135,6 +136,7 @@ class BaseTask:
     _job_options = JobOptions()
     _job_resumes = 0
     _job_limit = ""
+    _may_suspend = False
     _retry_on: RetryOn = None
     _job_needs = ""
     _job_environment = ""
@@ -186,6 +188,7 @@ class BaseTask:
         concurrency: int | None = None,
         rate: str | None = None,
         retry_on: RetryOn = None,
+        suspend: bool = False,
         **resources: Unpack[NeedOptions],
     ) -> None:
         """Describe the task. Its name is unique within the dag, and all other options have a default.
@@ -197,19 +200,18 @@ class BaseTask:
             force_run: run even if every parent was skipped or has selected other successors.
             propagate_skip: False: if this task is skipped, its successors still run.
             retries: how often a failed or lost attempt is repeated, in addition to the first one.
-            retry_delay: the time before the first repetition: seconds, a timedelta, or a text such as "30s".
-            backoff: each further delay is longer by this factor; at least 1.
+            retry_delay, backoff: the time before the first repetition, such as "30s", and its factor for each next one.
             retry_on: the exceptions that are retried: classes, or a function of the exception; None: all.
             timeout: the time after which an attempt is ended and fails; None: no limit.
             priority: tasks with a larger number start first; for equal numbers, runs share the slots.
             at_most_once: never start a second attempt: if the node is lost, the task fails.
             cache: if a task with the same code has already run with the same inputs, use its result and do not run.
-            persist: save a large result in the store for as long as the run exists. Otherwise it stays on the node that
-                made it, and if this node dies, the task may run again.
+            persist: save a large result in the store. Otherwise the task may run again if its node dies.
             always: run however the parents have ended, also after a failure or a stop, but not after a cancellation.
             skip_failed: for a map: the run goes on if instances fail, and successors get the results of the others.
             resumes: how often it may get SIGTERM before a batch job ends, and go on from its checkpoint in the next.
             concurrency, rate: how many of its calls in a dag run may run at once, and start in a time such as "5/s".
+            suspend: in a long wait for its calls, end its process, and run it again from its first line afterwards.
             **resources: `cpus`, `memory`, `gpus`, `duration`, `needs` and `environment`, see `NeedOptions`.
 
         Raises:
@@ -226,8 +228,8 @@ class BaseTask:
         job_options = (retries, retry_delay, backoff, timeout, priority, at_most_once, cache, persist)
         if job_options != _DEFAULT_OPTIONS:
             self._job_options = validate_options(name, *job_options)
-        if resumes != 0 or concurrency is not None or rate is not None:
-            self._set_newer(name, resumes=resumes, at_most_once=bool(at_most_once), concurrency=concurrency, rate=rate)
+        if resumes != 0 or concurrency is not None or rate is not None or suspend is not False:
+            self._set_newer(name, at_most_once, resumes=resumes, concurrency=concurrency, rate=rate, suspend=suspend)
         if needs:
             self._set_job_needs(name, needs)
         if always:
@@ -240,9 +242,11 @@ class BaseTask:
             if value is not None and option != "queue":
                 setattr(self, f"_{option}", value)
 
-    def _set_newer(self, name: str, **given: object) -> None:
+    def _set_newer(self, name: str, at_most_once: object, **given: object) -> None:
         """Set the options that are not among the `JobOptions`, whose fields are fixed by the pickles in stores."""
-        values = read_options(f"task {name!r}", given)
+        values = read_options(f"task {name!r}", given | {"at_most_once": bool(at_most_once)})
+        if values["suspend"]:
+            self._may_suspend = True
         if values["resumes"]:
             self._job_resumes = values["resumes"]
         if values["concurrency"] or values["rate"]:

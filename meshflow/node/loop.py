@@ -535,7 +535,8 @@ class NodeLoop:
             self._return_followers(self._fetching.pop(effect.attempt))
             self._fail(effect.attempt, effect.reason, Cause.KILLED)
         else:
-            self._supervisor.kill(effect.attempt, Outcome(Cause.KILLED, effect.reason), effect.grace_s)
+            outcome = Outcome(Cause.KILLED, effect.reason)
+            self._supervisor.kill(effect.attempt, outcome, effect.grace_s, is_abrupt=effect.is_abrupt)
 
     def _fail(self, attempt: Attempt, reason: str, cause: Cause = Cause.VALUE_UNAVAILABLE) -> None:
         now = time.time()

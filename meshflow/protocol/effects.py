@@ -65,6 +65,8 @@ class Kill(Struct):
     attempt: Attempt
     reason: str
     grace_s: float
+    is_abrupt: bool = False
+    """Whether it gets SIGKILL at once, so that no `finally` runs."""
 
 
 class NotifyStopping(Struct):

@@ -45,6 +45,8 @@ class CalledAs(Struct, tag=199):
     """Its fingerprint, without the lists of a map."""
     offer: str = ""
     """In a retry: the `offer_key` under which the run may have an earlier result."""
+    depth: int = 0
+    """The number of callers above it; 0: unknown."""
 
 
 class _Job(Struct, kw_only=True, tag_field="kind"):

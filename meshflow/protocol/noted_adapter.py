@@ -17,6 +17,7 @@ from meshflow.protocol.keyspace_messages import Keeper
 from meshflow.protocol.outcomes import Note, Topic
 from meshflow.protocol.records import Batch, Noted
 from meshflow.protocol.structs import Struct
+from meshflow.protocol.suspension import Suspension
 
 
 class WaitChanged(Struct):
@@ -38,13 +39,20 @@ class CallDropped(Struct):
     task: int
 
 
+class CallerSuspended(Struct):
+    """The running attempt at this task is about to end with `Cause.SUSPENDED`."""
+
+    task: int
+    suspension: Suspension
+
+
 class NodeUnobserved(Struct):
     """A node that records no dependencies has run tasks. Only owners of version 0.2.0 have logged this."""
 
 
 CallChange = CallFound | CallDropped
 
-TypedEntry = WaitChanged | CallChange | SentValue | Note
+TypedEntry = WaitChanged | CallerSuspended | CallChange | SentValue | Note
 """A `SentValue` is only in the inbox of a run. A `Note` is an owner's warning about packages or hosts."""
 
 _FOUND = "found"
@@ -62,6 +70,8 @@ def as_noted(entry: TypedEntry) -> Noted:
             return Noted("its caller has found the call", entry.task, call_event=_FOUND)
         case CallDropped():
             return Noted("its caller has dropped the call", entry.task, call_event=_DROPPED)
+        case CallerSuspended():
+            return Noted("is suspended while it waits for its calls", entry.task, suspension=entry.suspension)
         case SentValue():
             return Noted("", sent=entry)
         case Note():
@@ -84,6 +94,8 @@ def read_noted(stored: Noted) -> TypedEntry | NodeUnobserved | None:
     """The entry that any version has stored in this form; None: it is only a message for the user."""
     if stored.task is not None and stored.wait is not None:
         return WaitChanged(stored.task, stored.wait)
+    if stored.task is not None and stored.suspension is not None:
+        return CallerSuspended(stored.task, stored.suspension)
     if stored.task is not None and stored.call_event:
         return CallDropped(stored.task) if stored.call_event == _DROPPED else CallFound(stored.task)
     return stored.sent or stored.note or _infer(stored.text)

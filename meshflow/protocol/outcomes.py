@@ -43,6 +43,8 @@ class Cause(Enum):
     RETURNED = "returned"
     DECLINED = "declined"
     """A probe has found no result, or a split needs all rows of its parents."""
+    SUSPENDED = "suspended"
+    """A caller has given up its process while it waits for its calls."""
     FOLDER_UNAVAILABLE = "folder_unavailable"
     """The node does not see the folder of the step, and the host that serves the folder is down."""
     CLIENT_UNREACHABLE = "client_unreachable"

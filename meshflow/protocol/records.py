@@ -12,6 +12,7 @@ from meshflow.ids import NO_NODE, NodeId, RunId
 from meshflow.protocol.inbox import SentValue, ValueWait
 from meshflow.protocol.outcomes import Note, OutcomeFacts, RecordedFacts
 from meshflow.protocol.structs import Struct, field, untag
+from meshflow.protocol.suspension import Suspension
 
 
 class State(Enum):
@@ -397,6 +398,7 @@ class Noted(Struct, tag=67):
     wait: ValueWait | None = None
     sent: SentValue | None = None
     call_event: str = ""
+    suspension: Suspension | None = None
 
 
 SingleEntry = (

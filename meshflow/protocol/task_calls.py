@@ -8,6 +8,7 @@ from meshflow.protocol.inbox import ValueWait
 from meshflow.protocol.outcomes import OutcomeFacts
 from meshflow.protocol.records import Value
 from meshflow.protocol.structs import Struct
+from meshflow.protocol.suspension import SuspendRequest
 
 CALL, AWAIT_CALLS = "call", "await_calls"
 """The actions of the signals. A task that waits for the answer to `AWAIT_CALLS` lends its slot."""
@@ -105,3 +106,5 @@ class CallEnds(Struct, tag=198):
     has_more: bool = False
     earlier: str = ""
     """In a retry, with the first ends: the `order_key` of the caller."""
+    suspend: SuspendRequest | None = None
+    """Set if the task's own node has answered in place of the owner."""

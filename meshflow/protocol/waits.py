@@ -39,6 +39,8 @@ class TaskState(IntEnum):
     """A `wait_for` has neither got its value nor timed out."""
     DEFERRED = 12
     """The task removes temporary files that a kept step may still need."""
+    SUSPENDED = 13
+    """The task has given up its process, and none of the calls for which it waits has ended."""
 
 
 class Mismatch(IntEnum):

@@ -159,9 +159,22 @@ def has_children() -> bool:
             pass
     except ChildProcessError:
         return False
+    return not _has_only_tracker()
+
+
+def has_programs() -> bool:
+    """As `has_children`, for a task that still runs: ended children count, and are left for the task to reap."""
+    try:
+        os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+    except ChildProcessError:
+        return False
+    return not _has_only_tracker()
+
+
+def _has_only_tracker() -> bool:
     module = sys.modules.get("multiprocessing.resource_tracker")
     tracker = module and module._resource_tracker._pid
-    return not tracker or _children() != [tracker]
+    return bool(tracker) and _children() == [tracker]
 
 
 def _children() -> list[int]:

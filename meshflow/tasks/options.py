@@ -42,6 +42,7 @@ class TaskOptions(NeedOptions, total=False):
     always: bool
     skip_failed: bool
     resumes: int
+    suspend: bool
     concurrency: int | None
     rate: str | None
 

@@ -150,6 +150,8 @@ class CallHandler:
         fold = self._fold
         while fold.calls.changed:
             task, _ = fold.calls.changed.popitem()
+            if self._scheduler.suspended_callers:
+                self._scheduler.suspended_callers.note_change(task)
             caller, waiter = fold.calls.callers[task], self.waiters.pop(task, None)
             for call in self._loans.unprotected_calls(task, caller):
                 self._cancel(call, f"cancelled, because its caller {fold.tasks.names[task]!r} has lost its resources")

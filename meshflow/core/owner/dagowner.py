@@ -43,6 +43,7 @@ from meshflow.protocol.effects import Effect
 from meshflow.protocol.graph import DagDefinition
 from meshflow.protocol.job_adapter import read_needs
 from meshflow.protocol.jobs import DagJob
+from meshflow.protocol.member import Member
 from meshflow.protocol.messages import Reports
 from meshflow.protocol.needs import NO_NEEDS, Needs
 from meshflow.protocol.noted_adapter import (
@@ -99,6 +100,11 @@ class DagOwner:
         self._calls = self._calls or CallHandler(self.scheduler, self._attempts, self._dispatcher, self._settings)
         return self._calls
 
+    @property
+    def members(self) -> Iterable[Member]:
+        """The living nodes."""
+        return self._dispatcher.members.values()
+
     def codes_of(self, job: DagJob) -> Mapping[str, bytes]:
         """The pickled code by digest, among it that of a job."""
         return self._payloads if job.called is None else self.fold.calls.of_task[job.attempt.task].payloads
@@ -107,6 +113,7 @@ class DagOwner:
 
     def begin(self, members: Sequence[NodeId], is_takeover: bool, now: float, wall_at: float) -> list[Effect]:
         """Continue the run from the state of the fold. `members` are alive."""
+        self.scheduler.wall_offset_s = wall_at - now
         if self._record.owner == self.log.me:  # No entry is urgent, so a short run writes everything at once.
             self.writer.gather(now, is_first=True)
         for task, (attempt, epoch, node) in self.fold.started_on.items():
@@ -247,6 +254,7 @@ class DagOwner:
 
     def flush(self, now: float, wall_at: float, *, is_last: bool = False) -> list[Effect]:
         """Write the log, after jobs were sent. `is_last` is as in `DagWriter.flush`."""
+        self.scheduler.wall_offset_s = wall_at - now
         for topic, notes in ((Topic.PACKAGES, self.placement.fits.notes), (Topic.HOSTS, self.placement.faults.notes)):
             while notes and not self.writer.is_ending:
                 self.log.add(as_noted(Note(topic, notes.pop(0))))

@@ -6,6 +6,7 @@ Invariants:
 1. A task passes its gate when it is released. It is in no queue before, so nodes and pools do not see it.
 2. An attempt has surely reached its service after its end, or `settle_s` after its signal `BEGIN`.
 3. A new owner has no tokens for one period, and takes the attempts that it adopts to have just begun.
+4. A suspended caller keeps its place.
 """
 
 import math
@@ -16,7 +17,7 @@ from meshflow.core.limits.gate import Gate
 from meshflow.core.run.dagrun import DagRun
 from meshflow.core.run.packs import expand_packs
 from meshflow.protocol.limits import Limit, limit_of
-from meshflow.protocol.records import Entry, TaskEnded, TaskStarted, ValuesLost
+from meshflow.protocol.records import Entry, State, TaskEnded, TaskStarted, ValuesLost
 
 _ADOPTED_SETTLE_S = 2.0
 
@@ -54,7 +55,8 @@ class Limits:
     def take_over(self, now: float) -> None:
         """Another node has owned the run until now."""
         self._taken_over_at = now
-        for task in self._fold.started_on:
+        suspended = [task for task in self._fold.history.suspended if not self._fold.states[task].is_final]
+        for task in (*self._fold.started_on, *suspended):
             self._note_started(task)
 
     def hold_back(self, tasks: Sequence[int]) -> dict[int, None]:
@@ -95,7 +97,8 @@ class Limits:
             if isinstance(each, TaskStarted):
                 self._note_started(each.task)
             elif isinstance(each, TaskEnded) and (gate := self._gate(each.task)):
-                gate.end(each.task)
+                if each.state is not State.QUEUED or each.task not in self._fold.calls.callers:  # invariant 4
+                    gate.end(each.task)
             elif isinstance(each, ValuesLost):
                 self._withdraw()
 

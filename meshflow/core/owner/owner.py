@@ -28,7 +28,7 @@ from meshflow.core.owner.ownership import RunLog
 from meshflow.core.owner.ranking import earlier_of
 from meshflow.core.owner.relay import Relay
 from meshflow.core.owner.stop_notices import DAG_STOPPED
-from meshflow.core.owner.task_states import AWAITING, HELD, QUEUED
+from meshflow.core.owner.task_states import AWAITING, HELD, QUEUED, SUSPENDED
 from meshflow.core.owner.workflowowner import WorkflowOwner
 from meshflow.core.run.dagrun import DagRun
 from meshflow.core.run.packs import size_for
@@ -73,7 +73,7 @@ _FEW = 8
 _POLLED_INBOXES = 32
 """The number of dag runs that read their inbox at each scan, in turn, because the hint of a sender may be lost."""
 
-_REPORTED = tuple(state for state in HELD if state != AWAITING)
+_REPORTED = tuple(state for state in HELD if state not in (AWAITING, SUSPENDED))
 """The holds that clients cannot see in the log."""
 
 

@@ -29,6 +29,7 @@ from meshflow.protocol.outcomes import Outcome
 from meshflow.protocol.records import Batch, RunRecord, State, Stop, TaskEnded
 from meshflow.protocol.requests import LoadRun
 from meshflow.protocol.structs import Struct, replace
+from meshflow.protocol.suspension import SUSPEND
 from meshflow.protocol.task_calls import AWAIT_CALLS, CALL
 
 _FAILURES = (State.FAILED, State.ABORTED)
@@ -99,6 +100,8 @@ class Relay:
             if (task := task_of(signal.key)) is not None and self._is_current(signal.key):
                 self.dag.calls.signal(sender, signal, task)
             return []
+        if signal.action == SUSPEND:
+            return self._suspend(sender, signal, now)
         if signal.action == "flush":
             self.dag.writer.write_provenance(None)
             self.dag.log.add(then=[Send(sender, SignalAnswer(signal.key, {}))])
@@ -113,6 +116,14 @@ class Relay:
         if signal.action == "join_dags" and signal.arguments.get("names") is None:
             self._joining[signal.key] = caller_of(signal.key)
         return []
+
+    def _suspend(self, sender: NodeId, signal: Signal, now: float) -> list[Effect]:
+        from meshflow.core.owner.suspension_requests import answer_suspension  # Few runs need it.
+
+        task = task_of(signal.key)
+        if task is None or not self._is_current(signal.key):
+            return []
+        return [Send(sender, answer_suspension(self.dag, signal, task, now))]
 
     def _is_current(self, key: str) -> bool:
         """Whether the current attempt of a task has sent the signal with this key."""

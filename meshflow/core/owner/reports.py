@@ -18,7 +18,14 @@ from meshflow.core.owner.task_placement import TaskPlacement
 from meshflow.core.run.called_jobs import resolve_report
 from meshflow.core.run.chains import ChainLength
 from meshflow.core.run.packs import end_entry, split_completed
-from meshflow.core.run.retries import finished_entry, is_declined, out_of_memory_entry, retry_wait_s, returned_entry
+from meshflow.core.run.retries import (
+    finished_entry,
+    is_declined,
+    out_of_memory_entry,
+    retry_wait_s,
+    returned_entry,
+    suspended_entry,
+)
 from meshflow.ids import NodeId
 from meshflow.protocol.effects import Effect, Emit
 from meshflow.protocol.events import ResultDiscarded
@@ -77,6 +84,9 @@ class ReportHandler:
         if not self._active.is_current(attempt, sender):
             self._blobs.discard(task, report.value)
             return [Emit(ResultDiscarded(*attempt, sender))]
+        if report.facts is not None and report.facts.cause is Cause.SUSPENDED:
+            end = suspended_entry(report, self._attempts.names.get(sender, sender))
+            return self._attempts.end(end) if self._attempts.remove(task) else []
         if report.state is State.CANCELLED and stop is not Stop.CANCEL:
             why = "an owner that did not count it had it ended"
             return self._attempts.lose(task, why, is_preempted=True, is_excused=True)

@@ -36,6 +36,7 @@ from meshflow.core.owner.task_states import (
     QUEUED,
     READY,
     RUNNING,
+    SUSPENDED,
     TAKEOVER,
     UNLOGGED,
     UPSTREAM,
@@ -66,10 +67,14 @@ from meshflow.protocol.waits import TaskState
 
 if TYPE_CHECKING:
     from meshflow.core.owner.removals import Removals
+    from meshflow.core.owner.suspended_callers import SuspendedCallers
     from meshflow.core.owner.value_waits import ValueWaits
 
 _ENTRY_BYTES = 96
 """The approximate size of an entry without its value. It only limits the size of a batch."""
+
+_ROUNDING_S = 1e-6
+"""A time of the wall clock may come back this much earlier from the monotonic clock."""
 
 
 class _Barrier(NamedTuple):
@@ -90,6 +95,8 @@ class DagScheduler:
         """The holds that apply to all tasks now: TAKEOVER and PAUSED."""
         self.value_waits: ValueWaits | None = None
         """None until the first task of `wait_for` is ready."""
+        self.suspended_callers: SuspendedCallers | None = None
+        self.wall_offset_s = 0.0
         self._queueing = queueing
         self._retry_at: Deadlines[int] | None = None
         self._removals: Removals | None = None
@@ -205,6 +212,8 @@ class DagScheduler:
         self.states.move(tasks, READY)
         if self._retry_at is not None:
             tasks = self._hold(tasks, self._retry_at, BACKOFF)
+        if self.fold.history.suspensions:
+            tasks = self._hold_suspended(tasks)
         if self.fold.temporaries.absent:
             tasks = self._hold_removers(tasks)
         if is_new and tasks:
@@ -229,6 +238,12 @@ class DagScheduler:
         """Move the tasks that are `held` to the state. Returns the others."""
         self.states.move([task for task in tasks if task in held], state)
         return [task for task in tasks if task not in held]
+
+    def _hold_suspended(self, tasks: Sequence[int]) -> list[int]:
+        from meshflow.core.owner.suspended_callers import SuspendedCallers  # Few runs need it.
+
+        self.suspended_callers = self.suspended_callers or SuspendedCallers(self.fold)
+        return self._hold(tasks, self.suspended_callers.hold_back(tasks), SUSPENDED)
 
     def _hold_removers(self, tasks: Sequence[int]) -> list[int]:
         from meshflow.core.owner.removals import Removals  # Few runs need it.
@@ -293,9 +308,12 @@ class DagScheduler:
             self._route(self.states.select(tasks, UNLOGGED))
 
     def release_due(self, now: float) -> None:
-        """Release the tasks whose retry delay is over, and those for which their limit has room."""
+        """Release the tasks whose retry delay or suspension is over, and those for which their limit has room."""
         if self._retry_at is not None and (due := self._retry_at.pop_due(now)):
             self._route(self.states.select(due, BACKOFF), is_new=True)
+        if self.suspended_callers and (due := self.suspended_callers.release(now + self.wall_offset_s)):
+            self._route(self.states.select(due, SUSPENDED), is_new=True)
+            self._prioritize(due)  # With its process, a caller would not have waited for a slot at all.
         if self.limits and (admitted := self.limits.release(now)):
             self._route(self.states.select(admitted, LIMITED))
 
@@ -315,6 +333,8 @@ class DagScheduler:
         state = self.states.codes[task]
         if state == BACKOFF:
             return self._retry_at is not None and task in self._retry_at
+        if state == SUSPENDED:
+            return self.suspended_callers is not None and self.suspended_callers.is_holding(task)
         if state == DEFERRED:
             return self._removals is not None and self._removals.is_holding(task)
         if state == AWAITING:
@@ -328,6 +348,8 @@ class DagScheduler:
     def deadline(self) -> float:
         """When `release_due` or `release_awaiting` is next due."""
         due = math.inf if self._retry_at is None else self._retry_at.next_at()
+        if self.suspended_callers:
+            due = min(due, self.suspended_callers.deadline() - self.wall_offset_s + _ROUNDING_S)
         if self.value_waits:
             due = min(due, self.value_waits.deadline())
         return min(due, self.limits.deadline()) if self.limits else due

@@ -13,11 +13,24 @@ from typing import NamedTuple
 
 from meshflow.protocol.waits import TaskState
 
-UPSTREAM, READY, BACKOFF, UNLOGGED, TAKEOVER, PAUSED, LIMITED, QUEUED, CHAINED, RUNNING, ENDED, AWAITING, DEFERRED = (
-    TaskState
-)
+(
+    UPSTREAM,
+    READY,
+    BACKOFF,
+    UNLOGGED,
+    TAKEOVER,
+    PAUSED,
+    LIMITED,
+    QUEUED,
+    CHAINED,
+    RUNNING,
+    ENDED,
+    AWAITING,
+    DEFERRED,
+    SUSPENDED,
+) = TaskState
 
-HELD = (BACKOFF, DEFERRED, AWAITING, UNLOGGED, TAKEOVER, PAUSED, LIMITED)
+HELD = (BACKOFF, SUSPENDED, DEFERRED, AWAITING, UNLOGGED, TAKEOVER, PAUSED, LIMITED)
 """The states in which the owner holds a ready task back, in the order in which it tests for them."""
 
 WAITING = (READY, *HELD, QUEUED)
@@ -35,6 +48,7 @@ class Transition(NamedTuple):
 TRANSITIONS = (
     Transition((UPSTREAM,), READY, "parents done"),
     Transition((READY,), BACKOFF, "retry delay"),
+    Transition((READY,), SUSPENDED, "calls not ended"),
     Transition((READY,), DEFERRED, "files may be needed"),
     Transition((READY,), AWAITING, "value not sent"),
     Transition((READY,), UNLOGGED, "log not written"),

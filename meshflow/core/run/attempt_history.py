@@ -10,6 +10,7 @@ from meshflow.protocol.job_adapter import read_needs
 from meshflow.protocol.outcome_adapter import read_outcome
 from meshflow.protocol.outcomes import Cause
 from meshflow.protocol.records import State, TaskEnded
+from meshflow.protocol.suspension import Suspension
 
 
 class Failure(NamedTuple):
@@ -35,12 +36,21 @@ class AttemptHistory:
         """The attempts that a guest has interrupted."""
         self.lost_on: dict[tuple[int, NodeId], None] = {}
         """The tasks and nodes of the losses that have counted."""
+        self.suspensions: dict[int, Suspension] = {}
+        """What each caller waits for that is suspended, or is about to be."""
+        self.suspended: dict[int, None] = {}
+        """The callers whose last attempt was suspended. Their calls are not orphaned until they start again."""
 
     def note_retry(self, end: TaskEnded, node: NodeId) -> None:
         """An attempt on this node has ended, and another one follows."""
         task = end.task
-        self._calls.note_restart(task, end.attempt if end.state is State.LOST else None)
         cause = read_outcome(end).cause
+        if cause is Cause.SUSPENDED and task in self._calls.callers:
+            self.suspended[task] = None
+            self._calls.changed[task] = None
+            return
+        self.suspensions.pop(task, None)
+        self._calls.note_restart(task, end.attempt if end.state is State.LOST else None)
         if cause is Cause.INTERRUPTED:
             self.resumes[task] += 1
         elif cause is Cause.PREEMPTED and end.needs:
@@ -54,6 +64,12 @@ class AttemptHistory:
             self.failures[task] += 1
             self.last_failures[task] = Failure(end.attempt, end.ended_at)
             self._calls.supersede_failed(task)
+
+    def note_resumed(self, task: int) -> None:
+        """A suspended caller starts again."""
+        del self.suspended[task]
+        self.suspensions.pop(task, None)
+        self._calls.note_restart(task)
 
     def undo_loss(self, task: int, attempt: int, node: NodeId) -> None:
         """A node has come back with an attempt that was declared lost."""

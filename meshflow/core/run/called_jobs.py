@@ -21,7 +21,7 @@ def called_job(job: SingleJob, graph: TaskGraph) -> SingleJob:
     code = graph.tasks.shapes[task].fingerprint.partition(OF_LISTS)[0]
     code += write_loans(graph.calls.of_task[task].lent)  # The state of an instrument does not outlast its holder.
     offer = offer_key(dag_run_name(job.attempt.run), path) if CALLS in graph.spec.reusing else ""
-    called = CalledAs(translate(job.name, local_names), path, code, offer)
+    called = CalledAs(translate(job.name, local_names), path, code, offer, graph.calls.depth_of(task))
     inputs = [
         replace(each, task=translate(each.task, local_names), slot=each.slot and translate(each.slot, local_names))
         for each in job.inputs

@@ -57,6 +57,7 @@ from meshflow.protocol.inbox import ValueWait
 from meshflow.protocol.jobs import Input
 from meshflow.protocol.noted_adapter import (
     CallDropped,
+    CallerSuspended,
     CallFound,
     WaitChanged,
     read_noted,
@@ -338,6 +339,8 @@ class DagRun(TaskGraph):
                 match read_noted(entry):
                     case WaitChanged(task=task, wait=wait):
                         self.value_waits[task] = wait
+                    case CallerSuspended(task=task, suspension=suspension):
+                        self.history.suspensions[task] = suspension
                     case CallFound() | CallDropped() as change:
                         self.calls.note_change(change)
             case Claimed() | DagStarted() | DagRefused() | DagEnded():
@@ -379,6 +382,8 @@ class DagRun(TaskGraph):
                 elif task not in self.started_on:
                     self.history.undo_loss(task, attempt, node)
                 self.started_on[task] = where
+                if task in self.history.suspended:
+                    self.history.note_resumed(task)
 
     def _end(self, entry: TaskEnded) -> Step:
         task = entry.task

@@ -20,6 +20,7 @@ from meshflow.protocol.records import State, Stop, TaskEnded
 from meshflow.protocol.resources import DURATION, Amounts, amount_text
 from meshflow.protocol.row_inputs import inputs_after
 from meshflow.protocol.structs import replace
+from meshflow.protocol.suspension import SUSPENDED_OUTCOME
 
 _DECLINED, _RETURNED = Outcome(Cause.DECLINED), Outcome(Cause.RETURNED)
 
@@ -140,6 +141,12 @@ def interrupted_entry(attempt: Attempt, fold: DagRun, node: str) -> TaskEnded:
     reason = f"{reason}; it goes on in another one (resume {count} of {allowed})"
     end = TaskEnded(task, attempt.attempt, State.LOST, node=node, retry=True)
     return with_outcome(end, Outcome(Cause.INTERRUPTED, reason))
+
+
+def suspended_entry(report: Finished, node: str) -> TaskEnded:
+    """The log entry for a caller that was suspended on the node of that name."""
+    end = TaskEnded(report.attempt.task, report.attempt.attempt, State.QUEUED, node=node, retry=True)
+    return with_outcome(replace(end, started_at=report.started_at, ended_at=report.ended_at), SUSPENDED_OUTCOME)
 
 
 def returned_entry(

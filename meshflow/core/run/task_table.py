@@ -8,7 +8,7 @@ Only the owner of a run reads the log in another way, to schedule it (`dagrun.py
 Invariants:
 1. The table depends only on the definition of the dag and on the entries, each applied once and in order.
 2. A pack has the same effect as one entry for each of its tasks.
-3. A returned job or a declined probe is no attempt: it has no row and is not counted, although the log numbers it.
+3. A returned job, a declined probe or a suspension is no attempt: it has no row, and only the log numbers it.
 4. The instances of a mapped task get the next free numbers when the task is split, and so do called tasks.
 5. Ends before the first claim are reused from the run that this run retries.
 6. The table keeps no values, and a task that completes plainly needs no object besides its `TaskView`.
@@ -64,8 +64,9 @@ from meshflow.protocol.records import (
     ValuesLost,
 )
 from meshflow.protocol.structs import Struct, field, replace
+from meshflow.protocol.suspension import SUSPENDED_OUTCOME
 
-_NO_ATTEMPT = (Cause.RETURNED, Cause.DECLINED)
+_NO_ATTEMPT = (Cause.RETURNED, Cause.DECLINED, Cause.SUSPENDED)
 _ENDS_RUN = (State.FAILED, State.ABORTED)
 _UNSPLIT = Outcome(Cause.RUN_STOPPED, "no instance was started, because its run was ending")
 _MAX_SHARED_OUTCOMES = 256
@@ -383,6 +384,8 @@ class TaskTable(Struct, frozen=False, kw_only=True):
             task.state, task.queued_at = state, at
             if task.next_at is not None:  # Here and below: reading a field is faster than writing it.
                 task.next_at = None
+            if task.outcome is SUSPENDED_OUTCOME:
+                task.outcome = PLAIN
 
     def _start(self, numbers: Sequence[int], attempt: int, node: str, at: float) -> None:
         state, tasks = State.RUNNING, self.tasks
@@ -399,6 +402,9 @@ class TaskTable(Struct, frozen=False, kw_only=True):
         if entry.retry and outcome.cause in _NO_ATTEMPT:
             task.state, task.node, task.started_at = State.QUEUED, "", None
             self._discount(task, entry.attempt)
+            if outcome.cause is Cause.SUSPENDED:
+                task.outcome = SUSPENDED_OUTCOME
+                task.queued_at = at
             if entry.links is not None:
                 self.late_splits[entry.task] = None
             return ()

@@ -11,15 +11,19 @@ import math
 from collections import Counter
 from collections.abc import Collection
 
+from meshflow.core.worker.waiting_callers import WaitingCallers
+from meshflow.core.worker.worker_settings import WorkerSettings
 from meshflow.ids import RunId, short_digest
+from meshflow.protocol import wire
 from meshflow.protocol.attempts import Attempt
-from meshflow.protocol.effects import AnswerTask, Effect
+from meshflow.protocol.effects import AnswerTask, Effect, Kill
 from meshflow.protocol.keys import call_key, start_key
 from meshflow.protocol.messages import Signal, SignalAnswer
 from meshflow.protocol.node_actions import LEND_SLOT, RECLAIM_SLOT
 from meshflow.protocol.records import Value
 from meshflow.protocol.structs import Struct, field
-from meshflow.protocol.task_calls import AWAIT_CALLS
+from meshflow.protocol.suspension import SUSPEND
+from meshflow.protocol.task_calls import AWAIT_CALLS, CallEnds
 
 _WAITS = ("join_dags", AWAIT_CALLS)
 
@@ -47,7 +51,10 @@ class _Starts(Struct):
 class PendingSignals:
     """The open calls of all tasks that run here."""
 
-    def __init__(self) -> None:
+    def __init__(self, callers: WaitingCallers | None = None) -> None:
+        self.suspended: dict[Attempt, None] = {}
+        """The attempts that are being killed, because their owners have agreed to their suspension."""
+        self._callers = callers or WaitingCallers(WorkerSettings())
         self._open: dict[str, PendingSignal] = {}
         self._starts: dict[Attempt, _Starts] = {}
         self._waiting: dict[Attempt, int] = {}
@@ -97,9 +104,26 @@ class PendingSignals:
         call = self._open.pop(answer.key, None)
         if call is None:
             return []
+        if call.signal.action == SUSPEND and not answer.error:
+            self.suspended[call.attempt] = None
+            return [Kill(call.attempt, "suspended", 0.0, is_abrupt=True)]
+        if call.signal.action == AWAIT_CALLS:
+            self._callers.end_wait(call.attempt)
         if call.signal.action in _WAITS:
             self._end_wait(call.attempt)
         return [AnswerTask(call.attempt, call.call, answer.result, answer.error)]
+
+    def ask_to_suspend(self, now: float) -> list[Effect]:
+        """Answer the waits of the callers that should suspend. One that stays sends its signal again."""
+        requests = self._callers.requests(now)
+        effects: list[Effect] = []
+        for key, call in [*self._open.items()] if requests else ():
+            if call.signal.action == AWAIT_CALLS and call.attempt in requests:
+                del self._open[key]
+                self._end_wait(call.attempt)
+                answer = CallEnds((), suspend=requests[call.attempt])
+                effects.append(AnswerTask(call.attempt, call.call, wire.encode(answer), ""))
+        return effects
 
     def _begin_wait(self, attempt: Attempt) -> None:
         self._waiting[attempt] = self._waiting.get(attempt, 0) + 1
@@ -111,10 +135,12 @@ class PendingSignals:
 
     def ended(self, *attempts: Attempt) -> None:
         """The attempts have ended and need no answers."""
-        if not (self._starts or self._waiting or self._open):  # Most tasks send no requests.
+        if not (self._starts or self._waiting or self._open or self._callers.known):  # Most tasks send no requests.
             return
         for attempt in attempts:
             self._starts.pop(attempt, None)
+            self._callers.forget(attempt)
+            self.suspended.pop(attempt, None)
             self._waiting.pop(attempt, None)
         for key in [key for key, call in self._open.items() if call.attempt in attempts]:
             del self._open[key]

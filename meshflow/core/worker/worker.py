@@ -33,13 +33,14 @@ from meshflow.core.worker.outbox import FEW_REPORTS, FEW_REPORTS_DELAY, Outbox, 
 from meshflow.core.worker.pace import BRIEF_S, Pace, kind_of, median_s
 from meshflow.core.worker.recent import Recent
 from meshflow.core.worker.signals import PendingSignals
+from meshflow.core.worker.waiting_callers import WaitingCallers
 from meshflow.core.worker.worker_settings import WorkerSettings
 from meshflow.ids import NodeId, RunId, calls_of, is_calls, workflow_of
 from meshflow.protocol.asks import OwnerLookup, PendingAsks
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.effects import AnswerTask, Effect, FetchBlobs, Kill, NotifyStopping, Recall, Resize, Send, Start
 from meshflow.protocol.job_adapter import write_needs
-from meshflow.protocol.jobs import ChainJob, Job, LeaseJob, PackJob, TaskJob
+from meshflow.protocol.jobs import ChainJob, DagJob, Job, LeaseJob, PackJob, TaskJob
 from meshflow.protocol.messages import (
     Booked,
     Completed,
@@ -54,10 +55,14 @@ from meshflow.protocol.messages import (
     Work,
 )
 from meshflow.protocol.needs import NO_NEEDS
+from meshflow.protocol.outcome_adapter import read_outcome, with_outcome
+from meshflow.protocol.outcomes import Cause
 from meshflow.protocol.permits import USE_PERMIT
 from meshflow.protocol.records import RunRecord, State, Value
 from meshflow.protocol.requests import LoadRun, WriteOutput
 from meshflow.protocol.structs import replace
+from meshflow.protocol.suspension import AWAIT_SUSPENDABLE, SUSPENDED_OUTCOME
+from meshflow.protocol.task_calls import AWAIT_CALLS
 
 _MAX_CODES = 256
 """Owners send code again if it is missing. So a node that runs new code all the time need not fill `max_bytes` with
@@ -122,7 +127,8 @@ class Worker:
         """The time since which jobs are started in advance, or at which these were last looked at."""
         self._waking_until: float | None = None
         """No job starts until this time (invariant 8)."""
-        self._signals = PendingSignals()
+        self.waiting_callers = WaitingCallers(settings)
+        self._signals = PendingSignals(self.waiting_callers)
         self.backlog = Backlog(spool, settings.max_backlog_bytes)
         """The storage for waiting reports and values, with a common limit for their memory."""
         self._outboxes = Outboxes(self.backlog)
@@ -311,6 +317,9 @@ class Worker:
 
     def finished(self, report: Finished, now: float) -> None:
         """An attempt has ended, so its slot is free."""
+        if report.attempt in self._signals.suspended and read_outcome(report).cause is Cause.KILLED:
+            # With this state, an owner of version 0.4.0 repeats the task, and counts no loss.
+            report = with_outcome(replace(report, state=State.CANCELLED), SUSPENDED_OUTCOME)
         own_s = report.ended_at - report.started_at
         is_short_step = report.files and own_s < min(BRIEF_S, self._stale_s)  # Otherwise jobs would become stale.
         if (held := self._end((report.attempt,), own_s, now, _FILES_SHARE if is_short_step else 1.0)) is None:
@@ -364,7 +373,11 @@ class Worker:
         """Process a request of a task to its run."""
         if action == USE_PERMIT and isinstance(settle_s := arguments.get("settle_s"), float):
             self._deferred.append(AnswerTask(attempt, call, self.bookings.use_permit(attempt, settle_s, now)))
-        elif attempt in self._held:
+        elif (held := self._held.get(attempt)) is not None:
+            if action in (AWAIT_CALLS, AWAIT_SUSPENDABLE):
+                depth = held.job.called.depth if isinstance(held.job, DagJob) and held.job.called else 0
+                self.waiting_callers.begin_wait(attempt, depth, now, may_suspend=action == AWAIT_SUSPENDABLE)
+                action = AWAIT_CALLS
             self._signals.add(attempt, call, action, arguments, data)
 
     def signal_answered(self, answer: SignalAnswer) -> list[Effect]:
@@ -396,6 +409,8 @@ class Worker:
         if self._waking_until is not None and now >= self._waking_until:
             self._waking_until = None
             self._return_waiting()
+        if now >= self.waiting_callers.due_at:
+            effects += self._signals.ask_to_suspend(now)
         if self._is_overfull:
             effects += self._shed_jobs()
         if self.bookings.is_active and self._waking_until is None:
@@ -426,7 +441,7 @@ class Worker:
         """When `flush` is next due without any input."""
         grant_at = self._credit.deadline() if self._waking_until is None else self._waking_until
         due = min(self._holding_at, grant_at, self._signals.deadline())
-        due = min(due, self._lookups.deadline(), self.callers.deadline())
+        due = min(due, self._lookups.deadline(), self.callers.deadline(), self.waiting_callers.due_at)
         if self.bookings.is_active and self._waking_until is None:
             due = min(due, self.bookings.deadline(), self._plain_until if self._plain_until > -math.inf else due)
         if self._has_surplus:
@@ -478,6 +493,7 @@ class Worker:
     def return_all(self) -> list[Effect]:
         """Return every job that has not started, and accept no more (drain)."""
         self.is_draining = True
+        self.waiting_callers.drain()
         self._return_waiting()
         return self._recall()
 

@@ -41,3 +41,9 @@ class WorkerSettings(Struct):
     wait on the disk of the node."""
     capacity: Capacity = Capacity()
     """What it has at its start, besides the slots."""
+    suspend_s: float = 3.0
+    """A caller with `suspend=True` is suspended after it has waited for this time."""
+    max_waiting_callers: int = 1000
+    """The number of waiting callers that keep their processes."""
+    few_waiting_callers: int = 24
+    """The same for callers with `suspend=True`, and for those deep in a recursion."""

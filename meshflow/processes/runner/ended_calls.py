@@ -28,6 +28,8 @@ class EndedCalls:
         self.ranks: dict[str, int] = {}
         """The place of each key in `order`."""
         self.count = 0
+        self.awaited: Sequence[str] = ()
+        """The keys for which a thread has last begun to wait."""
         self._read = read
         self._changed = threading.Condition()
         self._is_reading = False
@@ -65,6 +67,7 @@ class EndedCalls:
                 key = min((key for key in keys if key in self.ranks), key=self.ranks.__getitem__, default="")
                 if key in self.by_key:
                     return self.by_key[key]
+                self.awaited = [key] if key else keys
             self.await_more(count)
 
     def await_more(self, count: int) -> None:

@@ -15,7 +15,7 @@ import select
 import socket
 import threading
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from pathlib import Path
 
@@ -60,6 +60,7 @@ from meshflow.protocol.requests import Answer, GetBlob, PutBlob
 from meshflow.protocol.requests import Request as StoreRequest
 from meshflow.protocol.stored_blobs import ANSWER_S, FILES
 from meshflow.protocol.structs import Struct, field, replace
+from meshflow.protocol.suspension import SUSPEND
 from meshflow.sources import importer
 from meshflow.store.base import perform_steps
 from meshflow.system import packet_queue
@@ -95,6 +96,7 @@ class NodeLink:
     """The two sockets of a task process."""
 
     def __init__(self, jobs: socket.socket, channel: socket.socket, progress: Progress) -> None:
+        self.before_suspension: Callable[[], None] | None = None
         self._jobs = jobs
         self._channel = channel
         self._results = ResultBuffer(progress)
@@ -481,6 +483,8 @@ class TaskClient(RunClient):
             RequestFailed: it was refused, or the task has ended.
         """
         self.has_signalled = True
+        if action == SUSPEND and self._link.before_suspension is not None:
+            self._link.before_suspension()
         reply = self._link.ask(self._number, SignalRequest, action, wire.encode_value({"request": request}), None)
         if reply.error or not isinstance(answer := reply.answers[0], bytes):
             raise RequestFailed(reply.error)

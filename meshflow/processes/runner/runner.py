@@ -171,6 +171,7 @@ class TaskRunner:
     def attach(self, link: NodeLink, progress: Progress) -> None:
         """From now on, run the tasks that arrive over this link, in this process."""
         self._link = link
+        link.before_suspension = self._report_so_far
         self._passing = ResultPassing(link)
         self._cells, task_context.progress_cells = progress.cells, progress.reported
         self._pid = os.getpid()
@@ -426,6 +427,12 @@ class TaskRunner:
         return (
             (may_have_forked and process_tree.has_children()) or not self._state.wait_for_output() or observer.is_full
         )
+
+    def _report_so_far(self) -> None:
+        """Pass on what a task has imported and printed, before its process is killed."""
+        if self._import_log.imports and (imported := self._import_log.take_report()):
+            self._link.report_imports(imported)
+        self._state.flush()
 
     def _accept(self, frame: RunTask) -> bool:
         """Store the code of the frame. False: the code of its job is missing."""

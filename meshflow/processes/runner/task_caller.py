@@ -35,7 +35,9 @@ from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State, Value
 from meshflow.protocol.requests import GetBlob
 from meshflow.protocol.structs import replace
+from meshflow.protocol.suspension import AWAIT_SUSPENDABLE, SUSPEND, SuspendRequest
 from meshflow.protocol.task_calls import (
+    AWAIT_CALLS,
     CALL,
     CallEnd,
     CallEnds,
@@ -43,6 +45,7 @@ from meshflow.protocol.task_calls import (
     CallRequest,
     CallStarted,
     CancelCall,
+    ReadEnds,
     ReadValues,
     StartCall,
 )
@@ -90,11 +93,12 @@ class TaskCaller:
         self._client, self._job = client, job
         self._may_forward = may_forward and not isinstance(task, Step)
         """Whether the result of a call can be the result of the task. A step adds its files."""
+        self._may_suspend = attempt.may_suspend
         self._settings = CallSettings(task, job, bundle)
         self._scope = Scope(load_defaults(attempt.call_defaults), self._settings.project, job.queue)
         self._requests = CallRequests(bundle, self._settings, repr(job.attempt) if job.needs.declared.named else "")
         self._ends = EndedCalls(
-            lambda action, request: self._ask(CallEnds, request, action),
+            self._read_ends,
             lambda key: client.ask(GetBlob(workflow_of(job.attempt.run), key)),
         )
         self._lock = threading.RLock()
@@ -115,6 +119,26 @@ class TaskCaller:
 
     def _ask(self, kind: type[A], request: CallRequest, action: str = CALL) -> A:
         return wire.decode(kind, self._client.ask_owner(action, wire.encode(request, is_sound=True)))
+
+    def _read_ends(self, action: str, request: ReadEnds) -> CallEnds:
+        if action == AWAIT_CALLS and self._may_suspend:
+            action = AWAIT_SUSPENDABLE
+        answer = self._ask(CallEnds, request, action)
+        while answer.suspend is not None:
+            self._suspend(answer.suspend)
+            answer = self._ask(CallEnds, request, action)
+        return answer
+
+    def _suspend(self, request: SuspendRequest) -> None:
+        """Returns only if this task or its owner declines."""
+        with _unobserved():
+            from meshflow.processes.runner.suspending import plan_suspension  # Few callers need it.
+
+            has_diverged = getattr(self, "has_diverged", False)
+            suspension = plan_suspension(request, self._ends.count, self._ends.awaited, has_diverged=has_diverged)
+        if suspension is not None:
+            with suppress(RequestFailed):
+                self._client.ask_owner(SUSPEND, wire.encode(suspension))
 
     def _refuse(self, refusal: CallsRefused) -> NoReturn:
         self._refusal = self._refusal or refusal

@@ -256,10 +256,12 @@ class Supervisor:
         else:
             then(Vitals(ask.number))
 
-    def kill(self, attempt: Attempt, outcome: Outcome, grace_s: float, *, with_stack: bool = False) -> None:
+    def kill(
+        self, attempt: Attempt, outcome: Outcome, grace_s: float, *, with_stack: bool = False, is_abrupt: bool = False
+    ) -> None:
         """End a task and all processes that it started: SIGTERM, and SIGKILL after `grace_s`. It then finishes as
         FAILED with `outcome`, whatever it does after the signal. For a task that is already being killed, this has no
-        effect. `with_stack`: the details say where the task was."""
+        effect. `with_stack`: the details say where the task was. `is_abrupt`: there is no SIGTERM."""
         if process := self._process_of(attempt):
             if process.kill_outcome and attempt == self._jobs[attempt].attempt:
                 self._jobs[attempt].pending_kills = {**self._jobs[attempt].pending_kills, attempt: outcome}
@@ -278,7 +280,9 @@ class Supervisor:
             process.kill_outcome = outcome
             process.progress.halt(assignment.first_number)  # The task may still end normally.
             self._allocator.requeue(self._singles(assignment, assignment.ended_count + 1))
-            if with_stack and (pid := self._pool.process_id(process)):
+            if is_abrupt:
+                self._pool.kill(process)
+            elif with_stack and (pid := self._pool.process_id(process)):
                 self._terminate_with_stack(process, pid, grace_s)
             else:
                 self._pool.terminate(process, grace_s)

@@ -102,7 +102,7 @@ class TaskFinder:
         """The reason of a task alone. That of a waiting caller has the reasons of the first calls below it that do
         not wait for calls themselves."""
         reason = self._why_in_dag(dag, place, nodes)
-        if reason.code != "running":
+        if reason.code not in ("running", WAITING_FOR_CALLS):
             return reason
         if dag.name not in self._activities:
             self._activities[dag.name] = of_activities(dag, nodes), open_calls(dag.tasks)
@@ -371,12 +371,13 @@ def _dag_wait_reasons(view: RunView, dag: DagView, nodes: Sequence[Node]) -> lis
     graph = None if dag.spec is None else Dag(dag.spec, dag.tasks, call_edges=dag.call_edges)
     texts: dict[object, str] = {}
     waits = waits_of(dag, nodes)
-    found = [(dag.tasks[number].name, own.text) for number, own in of_activities(dag, nodes).items()]
+    activities = of_activities(dag, nodes)
+    found = [(dag.tasks[number].name, own.text) for number, own in activities.items()]
     for index, task in enumerate(dag.tasks):
         is_building = task.state is State.RUNNING and build_of(task, nodes)
         if is_building or (task.state is State.QUEUED and task.next_at is not None):
             found.append((task.name, of_task(task, nodes).text))
-        elif task.state is State.QUEUED:
+        elif task.state is State.QUEUED and index not in activities:
             wait = waits.get(index, task.queue)
             if (
                 key := (task.queue, task.needs, task.at_most_once, task.limit, task.wait, wait, task.outcome.summary)
