@@ -73,9 +73,10 @@ def _end_interrupted_runs(options: "NodeOptions") -> None:
     if locks.has_commands(state) and (options.store_url or (state / EMBEDDED_FILE).exists()):
         from meshflow.session.history.interrupted import end_runs_of_dead_commands
         from meshflow.store.open import open_store
+        from meshflow.system.file_locks import lock_folder
 
         with closing(open_store(options.store_url, state / EMBEDDED_FILE)) as store:
-            end_runs_of_dead_commands(store, locks.lock_folder(state), wait_s=0.0)
+            end_runs_of_dead_commands(store, lock_folder(state), wait_s=0.0)
 
 
 def full_name(template: str) -> str:

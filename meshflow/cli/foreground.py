@@ -14,6 +14,7 @@ from meshflow.protocol.records import State
 from meshflow.views.references import WaitTimeout
 
 if TYPE_CHECKING:
+    from meshflow.cli.shared_resources import SharedResources
     from meshflow.client.private_mesh import PrivateMesh
     from meshflow.config.config import Config
     from meshflow.packing.submission import Submission
@@ -55,19 +56,21 @@ def private_client(mesh: "PrivateMesh", config: "Config", timeout_s: float | Non
     return client
 
 
-def needs_check(client: Client, submission: "Submission", part: "Part") -> Check:
+def needs_check(client: Client, submission: "Submission", part: "Part", shared: "SharedResources") -> Check:
     """The check for tasks that need what the private node lacks. Raises as `LoneNode`."""
     checks: dict[str, Check] = {}
     if submission.has_needs:
         from meshflow.cli.lone_node import LoneNode
 
-        checks["needs"] = LoneNode(client.mesh, submission, part).check
+        checks["needs"] = LoneNode(client.mesh, submission, part, shared).check
 
     def check(view: "RunView") -> None:
         if "calls" not in checks and any(dag.called for dag in view.dags.values()):
             from meshflow.cli.stuck_calls import StuckCalls
 
             checks["calls"] = StuckCalls(client.mesh).check
+        if checks:
+            shared.check(client.mesh, view)
         for each in checks.values():
             each(view)
 

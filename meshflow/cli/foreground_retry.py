@@ -58,6 +58,7 @@ def retry_here(
         NotRetryable: the folder of the run is gone, or the store cannot be written; and as `follow_here`.
     """
     from meshflow.cli.foreground import follow_here, needs_check, private_client
+    from meshflow.cli.shared_resources import SharedResources
     from meshflow.client.exit_codes import exit_code_for_state
     from meshflow.client.private_mesh import NodePlan, PrivateMesh
     from meshflow.client.resolver import queues_of
@@ -69,6 +70,7 @@ def retry_here(
     path = Path(node.output_file) if node.output_file else None
     with PrivateMesh(cwd=node.folder) as mesh:
         mesh.keep_history(config, path)
+        shared = SharedResources(mesh, config, node.resources)
         mesh.start(config, [first])
         with private_client(mesh, config, timeout_s) as client:
             if mesh.not_kept:
@@ -81,5 +83,5 @@ def retry_here(
                 mesh.start(config, [replace(first, queues=queues_of(submission))])
                 mesh.await_ready()
                 client.mesh.close()
-                check = needs_check(client, submission, Part.of((), (), ()))
+                check = needs_check(client, submission, Part.of((), (), ()), shared)
             return exit_code_for_state(follow_here(planned.start(), output, path, timeout_s, check, is_kept=True))

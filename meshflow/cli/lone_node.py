@@ -7,12 +7,12 @@ from meshflow.cli.base import hint
 from meshflow.core.shortfall import shortfall_among
 from meshflow.errors import WorkflowError
 from meshflow.protocol.job_adapter import read_needs
-from meshflow.protocol.limits import limit_of
 from meshflow.protocol.records import State
 from meshflow.session.runs.part import Part, restricted
 from meshflow.session.runs.unmet_needs import tasks_with_needs, unmet_needs
 
 if TYPE_CHECKING:
+    from meshflow.cli.shared_resources import SharedResources
     from meshflow.packing.submission import Submission
     from meshflow.session.connection.mesh import Mesh
     from meshflow.views.run import RunView
@@ -20,13 +20,13 @@ if TYPE_CHECKING:
 _CHECK_S = 1.0
 
 _FIX = "lower what it needs, or say what this machine has with --memory, --gpus or --offers"
-_NAMED_FIX = "; to share an instrument or a limit (meshflow limits set) with other runs, submit to a node"
+_NAMED_FIX = "; create a limit with meshflow limits set; for an instrument of another host, submit to a node"
 
 
 class LoneNode:
     """The only node of this mesh, for a run of this submission."""
 
-    def __init__(self, mesh: "Mesh", submission: "Submission", part: Part) -> None:
+    def __init__(self, mesh: "Mesh", submission: "Submission", part: Part, shared: "SharedResources") -> None:
         """Raises:
         WorkflowError: a task needs what the node lacks. If it lacks only cpus, there is a note instead.
         """
@@ -36,12 +36,12 @@ class LoneNode:
         """The tasks that lacked something at the last check. Then, they may still have been waiting for probes."""
         mesh.connect()
         dags = restricted(submission, part).dags.values()
+        names = [name for task in tasks_with_needs(dags) for name, _ in read_needs(task.needs).named]
         if unmet_needs(dags, mesh) and (unmet := unmet_needs(dags, mesh, _spared(submission, part))):
-            named = _NAMED_FIX * any(read_needs(task.needs).named for task in tasks_with_needs(dags))
+            shared.refuse_unshared(mesh, names)
+            named = _NAMED_FIX if names else ""
             raise WorkflowError(f"{'; '.join(each.text for each in unmet)}; {_FIX}{named}")
-        for limit in [limit_of(text) for member in mesh.living() for text in member.limits]:
-            if any(limit.name in read_needs(task.needs).amounts for task in tasks_with_needs(dags)):
-                hint(f"note: this run counts the limit {limit.name!r} for itself; to share it, use meshflow submit")
+        shared.refuse_unshared(mesh, names)
         slots = max(member.slots for member in mesh.living())
         wide = [task for task in tasks_with_needs(dags) if read_needs(task.needs).slots > slots]
         if wide:

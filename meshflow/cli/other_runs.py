@@ -44,7 +44,7 @@ def after_identical_runs(mesh: str, submission: "Submission", part: "Part", time
     if not _has_receipts(submission):
         yield
         return
-    from meshflow.session.history.locks import lock_folder  # `submit` does not need it.
+    from meshflow.system.file_locks import lock_folder  # `submit` does not need it.
 
     script = current_folder(), submission.source
     tasks = [shape.fingerprint for dag in submission.dags.values() for shape in Tasks.of(dag.spec.tasks).shapes]

@@ -115,6 +115,8 @@ class PrivateMesh:
         """A descriptor that keeps the folder: while a process has it open, nobody removes the folder."""
         self._place: Place | None = None
         self._may_have_runs = False
+        self.withheld_offers: Sequence[str] = ()
+        """The named resources that no node offers, whatever its plan and the settings say."""
         self.not_kept = ""
         """Why the runs are not kept, although `keep_history` was called. Final after `connect`."""
 
@@ -153,6 +155,11 @@ class PrivateMesh:
         close_in_forks(self._removal.enter_context(lock))
         place = place._replace(temporary_folder=str(self._folder))
         self._place = place._replace(output_file=str(output_file.absolute())) if output_file else place
+
+    @property
+    def has_mesh_store(self) -> bool:
+        """Whether the runs are in the store of the user's mesh, as far as is known."""
+        return self._place is not None and not self.not_kept and not self._place.command_locks.has_moved()
 
     def start(self, config: "Config", plans: Sequence[NodePlan], libraries: Sequence[str] = ()) -> None:
         """Start nodes; `connect` waits until they are ready. `config` contains the library folders for them, and
@@ -258,7 +265,7 @@ class PrivateMesh:
         assert process.stdin is not None
         with suppress(BrokenPipeError):  # It has ended. `connect` will notice this.
             options = [plan.name, plan.queues, plan.slots, plan.profile.hex(), self._is_single, plan.resources]
-            process.stdin.write(json.dumps([*options, self._place]).encode() + b"\n")
+            process.stdin.write(json.dumps([*options, self._place, *self.withheld_offers]).encode() + b"\n")
             process.stdin.flush()
         self._ready_until[plan.name] = time.monotonic() + _READY_S
 

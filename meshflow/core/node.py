@@ -172,11 +172,19 @@ class Node:
         self._standing = Standing(self.membership, self._registry, self._runs, now)
         self.hindrances = self._standing.hindrances
         self._upkeep = Upkeep(self.membership, self._asks, self._registry, settings, calendar, self.wall, now)
-        self._limits = MeshLimits(self.membership, self._asks, self.bookings.permits, pulses.has_ended, now)
-        self.timers = Timers(self.membership, self._upkeep, self.inventory, self._limits)
+        self.limits = self._new_limits(settings.command_lock, now)
+        self.timers = Timers(self.membership, self._upkeep, self.inventory, self.limits)
         self._jobs_at = now
         """The time at which runs and tasks are next due. It is now after any message except gossip."""
         self._refresh_members()
+
+    def _new_limits(self, command_lock: str, now: float) -> MeshLimits:
+        permits = self.bookings.permits
+        if not command_lock:
+            return MeshLimits(self.membership, self._asks, permits, self._runs.pulses.has_ended, self.wall, now)
+        from meshflow.core.limits.command_limits import CommandLimits
+
+        return CommandLimits(self.membership, self._asks, permits, command_lock, self.wall, now)
 
     # --- life ---
 
@@ -277,6 +285,7 @@ class Node:
             progress=self.progress,
             disks=self.disks,
             lost=None if self.health is None else self.health.lost,
+            held_elsewhere=(*self.limits.held_elsewhere, *self.bookings.instruments.held_elsewhere),
         )
 
     # --- input ---
@@ -341,7 +350,7 @@ class Node:
             case Booked(needs=needs):
                 self._runs.dispatcher.with_needs.booked(sender, needs)
             case PermitsWanted() | PermitsGranted():
-                self._limits.handle(sender, message, now)
+                self.limits.handle(sender, message, now)
             case _:
                 return self._handle_run(sender, message, now)
         return []
@@ -437,7 +446,7 @@ class Node:
 
     def _limits_answered(self, purpose: LimitPurpose, answers: Sequence[object], now: float) -> list[Effect]:
         before = self.membership.me
-        effects = self._propagate(self._limits.answered(purpose, answers, now), now)
+        effects = self._propagate(self.limits.answered(purpose, answers, now), now)
         if self.membership.me is not before:
             self._refresh_members()
         if isinstance(purpose, LimitScan) and purpose.to is not None:

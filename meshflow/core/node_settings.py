@@ -23,3 +23,5 @@ class NodeSettings(Struct):
     """Seconds between a node's entries in the store's list of nodes, where peers on other hosts look for a seed."""
     idle_s: float = IDLE_S
     """A guest leaves after this time without work."""
+    command_lock: str = ""
+    """For the node of `meshflow run`, as in `CommandReport`; empty: the node is a member of the mesh of its store."""

@@ -238,6 +238,8 @@ class Node(NamedTuple):
     """Done and total (0: unknown) of the running tasks that report these."""
     limits: tuple[str, ...] = ()
     """As in `Member`. `resources` includes them."""
+    held_elsewhere: tuple[tuple[str, str], ...] = ()
+    """As in `NodeStatus`."""
 
     @property
     def busy_slots(self) -> int:
@@ -404,6 +406,9 @@ def of_needs(queue: str, needs: Needs, subject: str, nodes: Sequence[Node], sinc
     fitting = [node for node in able if node.resources and not lacking(amounts, amounts_of(node.resources))]
     lacks = [(lacking({**amounts, CPUS: min(needs.slots, node.slots)}, node.free()), node) for node in fitting]
     names, node = min(lacks, key=lambda each: len(each[0]))
+    elsewhere = [(name, holder) for each in nodes for name, holder in each.held_elsewhere if name in amounts]
+    if elsewhere and not names:
+        return Reason("resource_busy", subject, f"waits for {describe_holders(elsewhere)}", since)
     if text := _of_mesh_limits(amounts, [*map(limit_of, limits)], nodes, has_room=not names):
         return Reason("limit_reached", subject, text, since, fix="meshflow limits")
     if not names or (names == [CPUS] and needs.slots == 1):
@@ -416,6 +421,11 @@ def of_needs(queue: str, needs: Needs, subject: str, nodes: Sequence[Node], sinc
     if parents := [each.task for each in users if each.is_lending]:
         text += f"; {format_names(parents)} keeps it while it waits for other tasks"
     return Reason("resource_busy", subject, text, since)
+
+
+def describe_holders(held_elsewhere: Sequence[tuple[str, str]]) -> str:
+    """`NodeStatus.held_elsewhere` in words."""
+    return format_names([f"{name!r}, in use by {holder}" for name, holder in dict.fromkeys(held_elsewhere)])
 
 
 def _of_mesh_limits(needs: Amounts, limits: Sequence[Limit], nodes: Sequence[Node], *, has_room: bool) -> str:

@@ -99,6 +99,7 @@ from meshflow.values.large_values import INLINE_BYTES, LargeValues, size_error
 from meshflow.values.shelf import Shelf
 
 if TYPE_CHECKING:
+    from meshflow.node.host_instruments import HostInstruments
     from meshflow.protocol.pools import Pool
 
 _RECEIVE_LIMIT = 256
@@ -225,6 +226,14 @@ class NodeLoop:
             check = partial(self._supervisor.check_memory, share.capacity.memory_bytes, spares_last=spares_last)
             for part in range(count := 20 if share.dies_with_tasks else 2):
                 self._loop.call_later(_POLL_S * part / count, check)
+
+    def watch_instruments(self, instruments: "HostInstruments") -> None:
+        """Let other processes of the host have the instruments that this node does not use. To be called once a
+        second."""
+        bookings = self.node.bookings
+        pool = self._supervisor.pool
+        instruments.offer(unit for name, _ in bookings.capacity.offers for unit in bookings.capacity.units(name))
+        instruments.poll(bookings.busy_units, pool.hardware, pool.disconnect)
 
     def _limit_shelf(self) -> None:
         booked_bytes = self.node.bookings.memory_bytes

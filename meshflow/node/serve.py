@@ -57,6 +57,7 @@ from meshflow.processes.supervisor.pool import SupervisorSettings
 from meshflow.protocol import wire
 from meshflow.protocol.client_messages import AskStatus, Incident, NodeStatus
 from meshflow.protocol.member import Destination, Endpoints, Member, Status, upgrade_steps
+from meshflow.protocol.permits import CommandReport
 from meshflow.protocol.replicas import SET_PREFIX
 from meshflow.protocol.structs import Struct, field, replace
 from meshflow.rare_collection import Collector
@@ -65,6 +66,7 @@ from meshflow.store.process_start import drop_early_child
 from meshflow.store.remote import RemoteStore
 from meshflow.store.store_thread import StoreThread
 from meshflow.system import host_resources, pinned_code
+from meshflow.system.file_locks import is_locked, lock_folder
 from meshflow.system.folder_identity import own_view
 from meshflow.values.shelf import Shelf, default_limit_bytes
 from meshflow.values.spool import FileSpool
@@ -151,6 +153,9 @@ class NodeOptions(Struct):
     """These two are those of the node that this one replaces. The port is used unless `bind` names one."""
     given_store: GivenStore | None = None
     """The store for runs. The keys of the keyspace stay in that of `store_url`."""
+    command_lock: Path | None = None
+    """For the node of `meshflow run`, which shares limits and instruments with the mesh of `given_store`: the file that
+    it keeps locked, in the `lock_folder` of that mesh."""
     diagnose: Callable[[Sequence[NodeStatus]], Sequence[Incident]] | None = None
     """Finds the problems of the mesh, as `status` does. None: the node does not watch the health of its mesh."""
 
@@ -238,9 +243,11 @@ async def _serve(options: NodeOptions, share: Share, opened: ExitStack) -> int:
     member = replace(member, folder_claims=claims.claims if claims else None)
     worker = WorkerSettings(slots=member.slots, capacity=share.capacity, kill_grace_s=options.supervisor.kill_grace_s)
     settings = NodeSettings(PRESETS[options.preset], worker, retention=options.retention, idle_s=options.idle_s)
+    settings = replace(settings, command_lock=str(options.command_lock or ""))
     spool = FileSpool(lambda: state_folder(options.mesh, os.environ))
     definitions, rng = wire.StoredDefinitions(), random.SystemRandom()
     node = Node(member, settings, definitions, rng, loop.time(), __version__, spool, CronCalendar())
+    node.limits.has_exited = _has_exited
 
     borrow = partial(_borrow_store, node, ring, limits, options, locator)
 
@@ -261,6 +268,7 @@ async def _serve(options: NodeOptions, share: Share, opened: ExitStack) -> int:
     shell.on_drain = partial(_release_supervisor, os.environ.pop("_MESHFLOW_SUPERVISOR", ""))
     try:
         _watch_health(options, shell, locator, monitoring, opened)
+        _share_instruments(options, shell, opened)
         shell.start(
             [seed for seed in dict.fromkeys((*seeds, *options.former_peers)) if seed != member.address], member.slots
         )
@@ -295,6 +303,23 @@ def _watch_health(
     health = HealthService(shell.node, options.diagnose, state / "health", folders, monitoring.notify)
     opened.callback(health.close)
     shell.pollers.append(lambda: shell.send(health.poll()))
+
+
+def _share_instruments(options: NodeOptions, shell: NodeLoop, opened: ExitStack) -> None:
+    if not (options.share.offers or options.share.host_offers):
+        return
+    from meshflow.node.host_instruments import HostInstruments
+
+    lock = options.command_lock
+    locks = lock.parent if lock else lock_folder(state_path(options.mesh, os.environ))
+    instruments = opened.enter_context(closing(HostInstruments(locks, is_command=lock is not None)))
+    shell.node.bookings.instruments = instruments
+    shell.pollers.append(partial(shell.watch_instruments, instruments))
+
+
+def _has_exited(command: CommandReport) -> bool:
+    lock = Path(command.lock)
+    return command.host == socket.gethostname() and os.path.isdir(lock.parent) and not is_locked(lock)
 
 
 def _release_supervisor(pid: str) -> None:

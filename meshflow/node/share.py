@@ -12,7 +12,7 @@ import os
 import socket
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import asdict
 from pathlib import Path
@@ -54,6 +54,12 @@ class ShareOptions(Struct):
     """Whether a task that needs more cpus than the node has slots runs with fewer."""
     lifetime_s: float | None = None
     """The time after the start of this process at which it must have ended; None: it is no guest."""
+
+    def without(self, names: Container[str]) -> "ShareOptions":
+        """The options without these named resources."""
+        offers = tuple([each for each in self.offers if each[0] not in names])
+        host_offers = tuple([each for each in self.host_offers if each[0] not in names])
+        return replace(self, offers=offers, host_offers=host_offers)
 
 
 class _Taken(Struct):

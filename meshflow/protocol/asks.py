@@ -142,6 +142,16 @@ class LedgerWrite(Purpose):
     epoch: int
 
 
+class ReportWrite(Purpose):
+    """Stores the permits of `meshflow run`."""
+
+
+class ReportScan(Purpose):
+    """Reads the permits of all such commands, for the counter of this epoch."""
+
+    epoch: int
+
+
 class PendingAsks:
     """Creates tokens, and remembers the purpose of each."""
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
 from meshflow.ids import NodeId, RunId, short_digest
 from meshflow.protocol.limits import Limit, limit_of
-from meshflow.protocol.permits import LEDGER, Ledger
+from meshflow.protocol.permits import LEDGER, CommandReport, Ledger
 from meshflow.protocol.records import RunRecord, Schedule, State
 from meshflow.protocol.requests import CreateRun, ListRuns, LoadRun, RemoveRun, UpdateRun
 from meshflow.protocol.structs import msgspec, replace
@@ -219,6 +219,19 @@ def claim_ledger(epoch: int, node: NodeId) -> tuple[CreateRun, UpdateRun, LoadRu
 def write_ledger(epoch: int, ledger: Ledger) -> UpdateRun:
     """Replaces the ledger. The answer tells whether the epoch was still valid."""
     return UpdateRun(LEDGER, epoch, reason=msgspec.json.encode(ledger).decode())
+
+
+def of_nodes(parent: str, kind: type[T]) -> Kind[T]:
+    """A kind for `core/limits/node_entries.py`."""
+    return Kind(
+        RunId(parent),
+        lambda record: msgspec.json.decode(record.reason, type=kind),
+        lambda value: {"reason": msgspec.json.encode(value).decode()},
+        is_named=False,
+    )
+
+
+COMMAND_REPORTS = of_nodes("permits", CommandReport)
 
 
 # --- schedules and watches ---

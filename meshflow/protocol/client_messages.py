@@ -205,6 +205,8 @@ class NodeStatus(Struct, tag=24):
     disks: tuple[DiskSpace, ...] = ()
     lost: tuple[Member, ...] | None = None
     """The nodes that have died, and are neither back nor dismissed. None: this node keeps no such list."""
+    held_elsewhere: tuple[tuple[str, str], ...] = ()
+    """The names of limits and instruments that are in use outside of this mesh, each with its holder for people."""
 
 
 class Loss(Struct, tag=207):

@@ -1,6 +1,7 @@
 """The messages and the stored state of the limits of the mesh (`docs/internals/limits.md`)."""
 
 from meshflow.ids import NodeId, RunId
+from meshflow.protocol.member import Member
 from meshflow.protocol.structs import Struct
 
 USE_PERMIT = "use_permit"
@@ -9,6 +10,12 @@ itself answers, with the seconds for which the job must still wait."""
 
 LEDGER = RunId("1ed9e4000000000000000000")
 """The id of the catalog entry with the `Ledger`."""
+
+POLL_S = 0.05
+"""The pause between two reads of the store while `meshflow run` gets its permits from another node."""
+
+Delays = tuple[tuple[int, float], ...]
+"""The numbers of permits, each with the seconds before which its job must not begin."""
 
 Places = tuple[tuple[str, int], ...]
 """The names of limits, each with a number of places. With 0 places, a job only counts for the rate."""
@@ -38,7 +45,7 @@ class PermitsGranted(Struct, tag=182):
     """Counter to node: these are all your permits, each with the seconds before which its job must not begin."""
 
     epoch: int
-    permits: tuple[tuple[int, float], ...]
+    permits: Delays
 
 
 class Holder(Struct, tag=185):
@@ -56,3 +63,22 @@ class Ledger(Struct, tag=186):
     holders: tuple[Holder, ...] = ()
     tokens: tuple[tuple[str, float, int], ...] = ()
     """The used tokens: the name of a limit, the seconds until they are free at the latest, and their number."""
+    commands: tuple[tuple[NodeId, Delays], ...] = ()
+    """The holders that are nodes of `meshflow run`, each with what `PermitsGranted` would say."""
+    host: str = ""
+    written_at: float = 0.0
+    """The wall clock of that host, which is the counter's; 0: unknown."""
+
+
+class CommandReport(Struct, tag=187):
+    """What the node of `meshflow run` stores for the counter."""
+
+    host: str
+    pid: int
+    lock: str
+    """The path of a file that is locked while the node lives."""
+    permits: PermitsWanted
+
+    def member(self, node: NodeId) -> Member:
+        """The node as the counter knows it."""
+        return Member(node, "", name=f"meshflow run (process {self.pid})", host=self.host)

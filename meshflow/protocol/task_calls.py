@@ -13,6 +13,9 @@ from meshflow.protocol.suspension import SuspendRequest
 CALL, AWAIT_CALLS = "call", "await_calls"
 """The actions of the signals. A task that waits for the answer to `AWAIT_CALLS` lends its slot."""
 
+INSTRUMENTS = "instruments"
+"""A further argument of `CALL`, which the node adds if the task has instruments: see `Instruments.token`."""
+
 CHECKED_KINDS = (Kind.READ, Kind.LINK, Kind.LISTED, Kind.TREE, Kind.INPUT, Kind.INPUTS, Kind.SAVED)
 WRITTEN_KINDS = (Kind.WROTE, Kind.APPENDED)
 """The dependencies in `CallEnd.files`."""

@@ -45,7 +45,7 @@ def main() -> None:
             line = sys.stdin.readline()
             if not line:
                 return  # The other process no longer needs this node.
-            name, queues, slots, profile, is_alone, resources, place = json.loads(line)
+            name, queues, slots, profile, is_alone, resources, place, *withheld = json.loads(line)
             if not queues:
                 raise UsageError(f"the plan of node {name!r} names no queue")
             exit_with_stdin()
@@ -66,8 +66,10 @@ def main() -> None:
                 **resources,
             )
             supervisor = replace(options.supervisor, expected=profile_of(bytes.fromhex(profile)))
-            given = None if recorder is None else recorder.for_node
-            code = serve(replace(options, supervisor=supervisor, is_alone=is_alone, given_store=given, diagnose=None))
+            options = replace(options, share=options.share.without(withheld))
+            if recorder is not None:
+                options = replace(options, given_store=recorder.for_node, command_lock=recorder.node_lock)
+            code = serve(replace(options, supervisor=supervisor, is_alone=is_alone, diagnose=None))
             if recorder is not None:
                 signal.signal(signal.SIGTERM, signal.SIG_IGN)
                 signal.alarm(_FINISH_S)

@@ -5,11 +5,13 @@ from collections import Counter
 
 import pytest
 
+from meshflow.core.limits.command_limits import CommandLimits
 from meshflow.core.limits.counter import SILENT_S, PermitCounter
 from meshflow.core.limits.mesh_limits import MeshLimits
 from meshflow.core.limits.permits import Permits
 from meshflow.core.membership.membership import Membership
 from meshflow.core.membership.membership_settings import PRESETS
+from meshflow.core.wall_clock import WallClock
 from meshflow.protocol import catalog
 from meshflow.protocol.asks import LedgerWrite, LimitScan, PendingAsks
 from meshflow.protocol.effects import Ask, Send
@@ -143,7 +145,7 @@ class IsolatedNode:
         self.asks = PendingAsks()
         self.permits = Permits()
         membership = Membership(member(node), PRESETS["lan"], random.Random(1), known=[member(ANN), member(BOB)])
-        self.limits = MeshLimits(membership, self.asks, self.permits, lambda _: False, 0.0)
+        self.limits = MeshLimits(membership, self.asks, self.permits, lambda _: False, WallClock(), 0.0)
 
     def run(self, *times, unanswered=()):
         """Returns the purposes of the requests to the store."""
@@ -234,3 +236,79 @@ def test_a_node_with_a_successor_of_its_name_counts_as_ended():
     successor = member(BOB, name=member(ANN).name)
     mesh.counter.round([successor], lambda _: False, 0.0)
     assert mesh.counter.round([successor], lambda _: False, 2.0) == Ledger()
+
+
+class Command(IsolatedNode):
+    """The node of `meshflow run`."""
+
+    def __init__(self, node, store):
+        super().__init__(node, store)
+        membership = Membership(member(node, pid=id(self)), PRESETS["lan"], random.Random(1))
+        self.limits = CommandLimits(membership, self.asks, self.permits, "lock", WallClock(), 0.0)
+
+
+def run_all(nodes, start, end):
+    for now in range(2 * start, 2 * end):
+        for node in nodes:
+            node.run(now / 2)
+
+
+def pair(kinds, store):
+    return [Command(f"c{at}", store) if kind == "c" else IsolatedNode(ANN, store) for at, kind in enumerate(kinds)]
+
+
+@pytest.mark.parametrize("kinds", ["nc", "cn", "cc"])
+def test_commands_and_nodes_take_turns_at_a_count(store, kinds):
+    nodes = pair(kinds, store)
+    nodes[0].permits.request(STAGE, 1, 0.0)
+    nodes[0].run(0.5)
+    for start, (holder, waiter) in {1: nodes, 100: nodes[::-1]}.items():
+        assert holder.permits.take(STAGE)
+        waiter.permits.request(STAGE, 1, start)
+        run_all(nodes, start, start + 90)
+        assert waiter.permits.is_waiting
+        assert [name for name, _ in waiter.limits.held_elsewhere] == ["stage"]
+        holder.permits.retain((), Counter(), start + 90)
+        run_all(nodes, start + 90, start + 93)
+        assert not waiter.permits.is_waiting
+
+
+@pytest.mark.parametrize("kinds", ["cn", "cc"])
+@pytest.mark.parametrize("is_on_this_host", [True, False])
+def test_a_killed_command_frees_its_permit(store, kinds, is_on_this_host):
+    killed, waiter = pair(kinds, store)
+    waiter.limits.has_exited = lambda report: is_on_this_host and report.pid == id(killed)
+    killed.permits.request(STAGE, 1, 0.0)
+    killed.run(0.5)
+    waiter.permits.request(STAGE, 1, 1.0)
+    run_all([waiter], 1, 10)
+    assert waiter.permits.is_waiting != is_on_this_host
+    run_all([waiter], 10, 75)
+    assert not waiter.permits.is_waiting
+
+
+def test_a_node_keeps_its_permit_when_a_command_replaces_the_dead_counter(store):
+    ann, command = pair("nc", store)
+    bob = IsolatedNode(BOB, store)
+    ann.permits.request(DB, 1, 0.0)
+    ann.run(0.5)
+    bob.permits.request(STAGE, 1, 0.0)
+    bob.permits.granted([(1, 0.0)], 0.0)
+    ann.limits.handle(BOB, bob.permits.report(0.0), 0.5)
+    ann.run(6)
+    command.permits.request(STAGE, 1, 6.0)
+    run_all([bob, command], 6, 100)
+    assert command.permits.is_waiting
+
+
+@pytest.mark.parametrize(("later", "must_wait"), [(50, True), (110, False)])
+def test_the_next_command_waits_for_the_rest_of_the_period(store, later, must_wait):
+    first, second = pair("cc", store)
+    first.permits.request(API, 1, 0.0)
+    first.run(0.5)
+    first.permits.use(first.permits.take(API), 0.0, 1.0)
+    first.permits.retain((), Counter(), 1.0)
+    first.run(1, 2)
+    second.permits.request(API, 1, later)
+    second.run(later)
+    assert second.permits.is_waiting == must_wait

@@ -56,12 +56,12 @@ def test_nodes_do_not_meet_through_the_store(store, view):
     assert [each.node for each in ask(store, ListNodes(0.0)) if each.address] == [ANN]
 
 
-def test_a_command_knows_the_limits_but_has_its_own_ledger(store, view):
+def test_a_command_shares_the_limits_and_their_ledger(store, view):
     limit = Limit(1, 0, 0.0, "stage")
     store.perform([*catalog.set_limit(limit, 0.0), *catalog.claim_ledger(1, ANN)])
     view.perform(catalog.claim_ledger(2, ME))
     assert [each.value for each in LIMITS.read(ask(view, LIMITS.all()))] == [limit]
-    assert [LEDGERS.read(ask(each, catalog.load(LEDGER)))[0].epoch for each in (store, view)] == [1, 2]
+    assert [LEDGERS.read(ask(each, catalog.load(LEDGER)))[0].epoch for each in (store, view)] == [2, 2]
 
 
 def test_a_run_is_ended_only_when_its_command_and_its_node_are_gone(store, tmp_path):

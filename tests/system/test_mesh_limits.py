@@ -3,6 +3,7 @@
 import json
 import socketserver
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from itertools import accumulate
 
 import pytest
@@ -191,12 +192,13 @@ def test_explain_names_the_holder_and_a_higher_limit_applies_at_once(lab):
     listed = json.loads(lab.cli("limits", "list", "-o", "json").stdout)["items"][0]
     assert (listed["count"], listed["rate"], listed["holders"][0]["run"]) == (1, "100/m", holder.id)
 
-    alone = lab.cli("run", "visits.py", "limit=archive")
-    assert (alone.returncode, "counts the limit 'archive' for itself" in alone.stderr) == (0, True), alone.stderr
+    alone = lab.cli("run", "visits.py", "limit=archive", "--timeout", "3")
+    assert "waiting for 'archive', in use by node" in alone.stderr
     assert not waiter.state.is_final
 
     limits.set("archive", 2)
     assert most_at_once(waiter.result(timeout=PATIENCE_S)) == 1
+    assert lab.cli("run", "visits.py", "limit=archive").returncode == 0
     holder.cancel()
     limits.remove("archive")
     assert "archive" not in lab.cli("limits").stdout
@@ -244,6 +246,21 @@ def test_a_failed_holder_keeps_the_instrument_for_its_cleanup(stage):
 def test_a_call_that_must_not_or_cannot_borrow_is_refused(stage, case, message):
     assert finish(run := stage.submit(case)) is State.FAILED
     assert message in run.reason
+
+
+def test_a_command_and_the_mesh_wait_for_each_other(lab, stage):
+    command = ("run", "stage.py", "case=patient", "position=9", "--offers", "stage=1")
+    assert "cannot share it" in lab.cli(*command, "--temporary").stderr
+    with ThreadPoolExecutor() as threads:
+        alone = threads.submit(lab.cli, *command)
+        eventually(lambda: stage.position == 9, "the stage has moved")
+        run = stage.submit("measure", 1)
+        eventually(lambda: "'stage', in use by run" in " ".join(lab.cli("explain", run.id).stdout.split()), "explain")
+        assert stage.position == 9
+        flag = lab.write("go on", "")
+        assert alone.result().returncode == 0
+    flag.unlink()
+    assert run.result(timeout=PATIENCE_S) == [1] * 3
 
 
 def test_a_draining_node_lets_its_holder_finish(lab, stage):

@@ -14,7 +14,8 @@ from meshflow.errors import UsageError
 from meshflow.machines import local_node
 from meshflow.network.folder import state_path
 from meshflow.protocol.records import State
-from meshflow.session.history.locks import CommandLocks, lock_folder
+from meshflow.session.history.locks import CommandLocks
+from meshflow.system.file_locks import lock_folder
 from tests.patience import PATIENCE_S
 from tests.store.mongod_standin import MongodStandIn
 from tests.system.network_disk import network_disk

@@ -27,6 +27,7 @@ from meshflow.rare_collection import rarely_collected
 from meshflow.session.history import NODE_NAME
 
 if TYPE_CHECKING:
+    from meshflow.cli.shared_resources import SharedResources
     from meshflow.client.client import Client
     from meshflow.config.config import Config
     from meshflow.packing.submission import Submission
@@ -96,7 +97,7 @@ def run(
             submission, is_kept = load(config), True
             client = opened.enter_context(open_client(config))
         else:
-            client, submission, is_kept = _start_node(
+            client, submission, shared, is_kept = _start_node(
                 opened, config, workflow, load, queue, slots, resources, temporary, output_file, timeout
             )
         from meshflow.cli.foreground import follow_here, follow_on_mesh, needs_check
@@ -104,7 +105,7 @@ def run(
         from meshflow.client.exit_codes import exit_code_for_state
         from meshflow.protocol.records import State
 
-        check = None if is_remote else needs_check(client, submission, part)
+        check = None if is_remote else needs_check(client, submission, part, shared)
         if not is_remote:
             locks.enter_context(after_identical_runs(client.config.settings.mesh.name, submission, part, timeout))
         started = client.submit_packed(submission, keep_going=keep_going, remake=remake, trace=trace, **part._asdict())
@@ -141,9 +142,10 @@ def _start_node(
     is_temporary: bool,
     output_file: Path | None,
     timeout_s: float | None,
-) -> "tuple[Client, Submission, bool]":
-    """Start the private node while the workflow is imported. Returns a client of the node, the packed workflow, and
-    whether its run will be kept. `opened` ends the client and the node."""
+) -> "tuple[Client, Submission, SharedResources, bool]":
+    """Start the private node while the workflow is imported. Returns a client of the node, the packed workflow,
+    what it shares with the mesh, and whether its run will be kept. `opened` ends the client and the node."""
+    from meshflow.cli.shared_resources import SharedResources
     from meshflow.client.private_mesh import NodePlan, PrivateMesh
     from meshflow.protocol.structs import replace
 
@@ -151,6 +153,7 @@ def _start_node(
     plan = NodePlan(NODE_NAME, (queue, "dag", "task"), slots or 0, resources=resources | {"lowers_cpus": True})
     if not is_temporary:
         mesh.keep_history(config, output_file)
+    shared = SharedResources(mesh, config, resources)
     if profile := _guess_profile(config, workflow):  # The node imports the packages at the same time as the script.
         mesh.start(config, [replace(plan, profile=profile)])
     submission = load(config)
@@ -167,7 +170,7 @@ def _start_node(
         hint(f"note: this run is temporary, and neither the run nor its cache is kept: {mesh.not_kept}")
     if (is_temporary or mesh.not_kept) and submission.has_waits:
         raise click.UsageError("the workflow has a wait_for, but `meshflow send` cannot reach a temporary run")
-    return client, submission, not is_temporary and not mesh.not_kept
+    return client, submission, shared, not is_temporary and not mesh.not_kept
 
 
 def _guess_profile(config: "Config", workflow: str) -> bytes:

@@ -16,7 +16,7 @@ from meshflow.ids import NodeId
 from meshflow.protocol.effects import Send
 from meshflow.protocol.limits import Limit
 from meshflow.protocol.member import Member
-from meshflow.protocol.permits import Holder, Ledger, Permit, PermitsGranted, PermitsWanted, Places
+from meshflow.protocol.permits import Delays, Holder, Ledger, Permit, PermitsGranted, PermitsWanted, Places
 from meshflow.protocol.structs import Struct, field, replace
 
 SILENT_S = 60.0
@@ -194,11 +194,12 @@ class PermitCounter:
     def answers(self, now: float) -> list[Send]:
         """The store has the ledger of the last round."""
         recipients, self._recipients = self._recipients, {}
-        delays: dict[NodeId, list[tuple[int, float]]] = {node: [] for node in recipients}
-        for (node, number), not_before in self._not_before.items():
-            if node in delays:
-                delays[node].append((number, max(0.0, not_before - now)))
-        return [Send(node, PermitsGranted(self.epoch, (*each,))) for node, each in delays.items()]
+        return [Send(node, PermitsGranted(self.epoch, self.delays(node, now))) for node in recipients]
+
+    def delays(self, node: NodeId, now: float) -> Delays:
+        """The permits of a node."""
+        numbers = self._accounts[node].permits if node in self._accounts else ()
+        return tuple([(number, max(0.0, self._not_before[node, number] - now)) for number in numbers])
 
 
 def _token_counts(gate: Gate[Key], now: float) -> Iterator[tuple[float, int]]:

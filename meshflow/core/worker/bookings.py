@@ -14,12 +14,14 @@ Invariants:
 4. Bookings and wants lapse if their owner is silent.
 5. A job under a limit of the mesh is booked only with a permit, and is not accepted without a booking.
 6. A job lends its named resources to the tasks that it calls. The resources are free when these have ended too.
+7. A job gets only units that no `meshflow run` or other node of the host is using.
 """
 
 import math
 from collections import Counter
 from collections.abc import Container, Iterable, Sequence
 
+from meshflow.core.limits.instruments import Instruments
 from meshflow.core.limits.permits import Permits
 from meshflow.ids import NodeId
 from meshflow.protocol.attempts import Attempt
@@ -53,6 +55,11 @@ class Capacity(Struct):
         amounts = {CPUS: slots, MEMORY: self.memory_bytes, GPUS: len(self.devices), **dict(self.offers)}
         return amounts if self.ends_at == math.inf else amounts | {DURATION: max(1, int(self.ends_at - now))}
 
+    def units(self, name: str) -> list[Unit]:
+        """Its instruments with this name."""
+        count = dict(self.offers).get(name, 0)
+        return [Unit(name, number) for number in range(count if count <= _MAX_UNITS else 0)]
+
     def text(self, slots: int, now: float) -> str:
         """The same for `Member.resources`."""
         return to_text(self.amounts(self.max_cpus or slots, now))
@@ -85,6 +92,10 @@ class _Booking(Struct):
     """By the sources in `needs`."""
     user: str = ""
     has_ended: bool = False
+    depths: dict[Unit, int] = field(default_factory=dict)
+    """For each of its units, the number of its callers that have the unit too."""
+    token: str | None = None
+    """The result of `Bookings.token`, once the job has made a call."""
 
 
 class Bookings:
@@ -107,6 +118,7 @@ class Bookings:
         """What is kept for the want that holds."""
         self.capacity = capacity
         self.permits = Permits()
+        self.instruments = Instruments()
         self._served_at: dict[str, float] = {}
         """When each user has last got a booking."""
 
@@ -117,6 +129,24 @@ class Bookings:
             attempt: Needs.of({name: count for name, count in job.needs.items() if isinstance(name, str)})
             for attempt, job in self._jobs.items()
         }
+
+    @property
+    def busy_units(self) -> list[Unit]:
+        """The units that jobs have, or that booked jobs may get."""
+        names = [name for (_, needs), booked in self._booked.items() if booked for name, _ in needs.named]
+        taken = [unit for job in self._jobs.values() for unit in job.depths]
+        return taken + [unit for name in names for unit in self.capacity.units(name)]
+
+    def token(self, attempt: Attempt) -> str:
+        """`Instruments.token` for all units of a job; empty: it has none."""
+        job = self._jobs.get(attempt)
+        if job is None:
+            return ""
+        if job.token is not None:
+            return job.token
+        token = " ".join([self.instruments.token(attempt, unit, depth) for unit, depth in sorted(job.depths.items())])
+        self._jobs[attempt] = replace(job, token=token)
+        return token
 
     def use_permit(self, attempt: Attempt, settle_s: float, now: float) -> float:
         """See `Permits.use`."""
@@ -150,6 +180,10 @@ class Bookings:
         not contain `kept_slots`."""
         amounts, permit, user = self._amounts(needs), 0, ""
         places = self.permits.places_for(needs) if self.permits.limits else ()
+        lent = _of_loans(needs.lent_by(attempt.run, attempt.task, attempt.attempt))
+        units = self._choose_units(attempt, amounts) if lent else {}
+        if units is None:
+            return None
         if booked := self._booked.get((owner, needs)):
             permit, user = booked[0].permit, booked.pop(0).user
             self.kept_slots -= 1
@@ -161,23 +195,48 @@ class Bookings:
             want.count -= 1
         used = [device for job in self._jobs.values() for device in job.devices]
         devices = tuple([device for device in self.capacity.devices if device not in used][: amounts.get(GPUS, 0)])
-        lent = _of_loans(needs.lent_by(attempt.run, attempt.task, attempt.attempt))
-        units = {name: self._free_units(name)[:count] for name, count in amounts.items()} if lent else {}
-        self._jobs[attempt], self.is_active = _Booking(amounts, math.inf, devices, permit, lent, units, user), True
+        depths = {unit: self._depth(unit) for own in units.values() for unit in own}
+        for unit, depth in depths.items():
+            self.instruments.assign(attempt, unit, depth)
+        self._jobs[attempt] = _Booking(amounts, math.inf, devices, permit, lent, units, user, depths=depths)
+        self.is_active = True
         return replace(
             needs,
             cpus=amounts[CPUS] if needs.cpus else 0,
             devices=devices,
-            units=tuple([unit for own in units.values() for unit in own]),
+            units=tuple(depths),
             period_s=self.permits.period_s(places),
         )
+
+    def _acquire_units(self, needs: Needs) -> bool:
+        """Whether this node can have the units for a further booking (invariant 7)."""
+        for name, count in needs.named:
+            free = self._free_units(name)
+            total = count + sum(each.needs.get(name, 0) for booked in self._booked.values() for each in booked)
+            if free and len(_first(total, filter(self.instruments.acquire, free))) < total:
+                return False
+        return True
+
+    def _choose_units(self, attempt: Attempt, amounts: _Amounts) -> dict[_Source, list[Unit]] | None:
+        """None: too few are free."""
+        chosen = {}
+        for source, count in amounts.items():
+            if free := self._free_units(source):
+                ordered = self.instruments.in_order_for(attempt, free, self._depth(free[0]))
+                usable = (unit for unit in ordered if self.instruments.acquire(unit, is_booked=True))
+                chosen[source] = _first(count, usable)
+                if len(chosen[source]) < count:
+                    return None
+        return chosen
+
+    def _depth(self, unit: Unit) -> int:
+        return sum(unit in job.depths for job in self._jobs.values())
 
     def _free_units(self, source: _Source) -> list[Unit]:
         """Those of this node, or those of the lender."""
         jobs = self._jobs.values()
         if isinstance(source, str):
-            count = dict(self.capacity.offers).get(source, 0)
-            units = [Unit(source, number) for number in range(count if count <= _MAX_UNITS else 0)]
+            units = self.capacity.units(source)
         else:
             name, _ = source
             of_lender = [own for job in jobs if source in job.lent for own in job.units.values()]
@@ -226,6 +285,8 @@ class Bookings:
             # An owner refuses bookings for a job that it defers. `plain_priority` may be older than that decision.
             if want.priority != rival_priority and each.owner not in clients and want.precedence >= 0:
                 has_turn = want.priority > rival_priority or (has_turn and not plain_waits)
+            if self.capacity.offers and has_turn and not missing and not self._acquire_units(each.needs):
+                continue
             places = self.permits.places_for(each.needs) if self.permits.limits and has_turn and not missing else ()
             permit = self.permits.take(places) if places else 0
             if places and not permit:
@@ -318,6 +379,10 @@ class Bookings:
 
 def _order(each: _Want) -> tuple[int, bool, int, int, float]:
     return -each.want.priority, not each.want.holds, -each.want.precedence, each.want.place, each.since
+
+
+def _first(count: int, units: Iterable[Unit]) -> list[Unit]:
+    return [unit for _, unit in zip(range(count), units, strict=False)]
 
 
 def _of_loans(loans: Iterable[Loan]) -> _Amounts:

@@ -62,7 +62,7 @@ from meshflow.protocol.records import RunRecord, State, Value
 from meshflow.protocol.requests import LoadRun, WriteOutput
 from meshflow.protocol.structs import replace
 from meshflow.protocol.suspension import AWAIT_SUSPENDABLE, SUSPENDED_OUTCOME
-from meshflow.protocol.task_calls import AWAIT_CALLS
+from meshflow.protocol.task_calls import AWAIT_CALLS, CALL, INSTRUMENTS
 
 _MAX_CODES = 256
 """Owners send code again if it is missing. So a node that runs new code all the time need not fill `max_bytes` with
@@ -378,6 +378,8 @@ class Worker:
                 depth = held.job.called.depth if isinstance(held.job, DagJob) and held.job.called else 0
                 self.waiting_callers.begin_wait(attempt, depth, now, may_suspend=action == AWAIT_SUSPENDABLE)
                 action = AWAIT_CALLS
+            if action == CALL and self.bookings.is_active and (token := self.bookings.token(attempt)):
+                arguments = {**arguments, INSTRUMENTS: token}
             self._signals.add(attempt, call, action, arguments, data)
 
     def signal_answered(self, answer: SignalAnswer) -> list[Effect]:

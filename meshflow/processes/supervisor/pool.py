@@ -26,7 +26,7 @@ from meshflow.processes.supervisor.capture import Capture
 from meshflow.processes.supervisor.fork_servers import ChildServer, ForkServers
 from meshflow.processes.supervisor.launcher import Launcher, ProcessExit, ServerLink
 from meshflow.processes.supervisor.task_process import TaskProcess, TaskProcessEvents
-from meshflow.protocol.needs import NO_NEEDS, Needs
+from meshflow.protocol.needs import NO_NEEDS, Needs, Unit
 from meshflow.protocol.profile import NO_PROFILE, Profile
 from meshflow.protocol.structs import Struct
 from meshflow.system import host_resources, out_of_memory
@@ -178,6 +178,15 @@ class Pool:
             own = [each for each in self._processes.values() if each.run == run and not self.is_expired(each)]
             if not all(each.is_ending or are_current(each.stamps.items()) for each in own):
                 self._invalidate_warm()
+
+    @property
+    def hardware(self) -> set[str | Unit]:
+        """The devices and units that the living processes have had."""
+        return {each for process in self._processes.values() for each in process.hardware}
+
+    def disconnect(self, unit: Unit) -> None:
+        """End the idle processes that have had a unit."""
+        self.free_devices(RunId(""), Needs(units=(unit,)))
 
     def free_devices(self, run: RunId, needs: Needs) -> bool:
         """End the other processes that have had the devices or units of a tenant. Returns whether there is none."""

@@ -142,6 +142,11 @@ class Supervisor:
         """The requests of tasks that wait for the store."""
 
     @property
+    def pool(self) -> Pool:
+        """Its task processes."""
+        return self._pool
+
+    @property
     def process_ids(self) -> tuple[int, ...]:
         """The task processes that exist now."""
         return self._pool.process_ids

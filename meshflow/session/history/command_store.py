@@ -6,19 +6,17 @@ Invariants:
 3. The node learns of no other node, and stores no address. So no two nodes meet through the store.
 4. The node finds no result that a command in another folder has cached. Copies of a project have the same code, and a
    library may read their files by relative paths without being observed.
-5. The node knows the limits of the mesh, but counts them in a ledger of its own, because it cannot reach the counter.
 """
 
 import os
 import sys
 import threading
 from collections.abc import Sequence
-from functools import cached_property, partial
+from functools import partial
 
 from meshflow.core.upkeep.result_generations import is_generation
 from meshflow.ids import RunId, workflow_of
-from meshflow.protocol.catalog import POOLS, SCHEDULES
-from meshflow.protocol.permits import LEDGER
+from meshflow.protocol.catalog import COMMAND_REPORTS, POOLS, SCHEDULES
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import (
     Answer,
@@ -33,7 +31,6 @@ from meshflow.protocol.requests import (
     PutFile,
     RegisterNode,
     Request,
-    UpdateRun,
 )
 from meshflow.protocol.structs import replace
 from meshflow.session.history import OPTIONS_BLOB
@@ -55,6 +52,8 @@ class CommandStore:
         """The generations and keys of the blobs that the node has added to the cache."""
         self.used: set[tuple[RunId, str]] = set()
         """The same for the blobs that the node has looked for."""
+        self.node_entries: set[RunId] = set()
+        """The entries of the catalog that say what the node holds and wants."""
         self.in_use = threading.Lock()
 
     def perform(self, requests: Sequence[Request]) -> list[Answer]:
@@ -83,6 +82,8 @@ class CommandStore:
         match request:
             case CreateRun(record) if record.parent is None:
                 return run_entry(record, self._command)
+            case CreateRun(RunRecord(run, parent=COMMAND_REPORTS.parent)):
+                self.node_entries.add(run)
             case PutBlob(run, key) | PutFile(run, key) | CopyBlob(run, _, key) if is_generation(run):
                 self.cached |= dict.fromkeys([(run, key), (run, _folder_key(key))])
                 return PutBlob(run, _folder_key(key), self._folder)
@@ -91,16 +92,8 @@ class CommandStore:
                 return GetBlob(run, _folder_key(key))
         return None
 
-    @cached_property
-    def _own_ledger(self) -> Store:
-        from meshflow.store.memory import MemoryStore  # Few runs need limits.
-
-        return MemoryStore()
-
     def _marked(self, request: Request) -> Request:
         match request:
-            case CreateRun(RunRecord(run)) | UpdateRun(run) if run == LEDGER:
-                return LoadRun(run)
             case CreateRun(record) if record.parent is None:
                 blobs = request.blobs | {OPTIONS_BLOB: self._options}
                 return replace(request, record=replace(record, foreground=self._command), blobs=blobs)
@@ -114,8 +107,6 @@ class CommandStore:
 
     def _visible(self, foreign: set[tuple[RunId, str]], request: Request, answer: Answer) -> Answer:
         match request, answer:
-            case CreateRun(RunRecord(run)) | UpdateRun(run) | LoadRun(run), _ if run == LEDGER:
-                return self._own_ledger.perform([request])[0]
             case GetBlob(run, key) | FindFile(run, key), _ if foreign and (run, _folder_key(key)) in foreign:
                 return None if isinstance(request, GetBlob) else False
             case ListRuns(parent=SCHEDULES.parent | POOLS.parent), tuple():

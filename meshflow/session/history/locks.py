@@ -6,29 +6,20 @@ may have been left open. The empty file `<id>.moved` means that they have gone o
 """
 
 import os
-import socket
 import time
 from contextlib import suppress
 from pathlib import Path
 from typing import IO
 
-from meshflow.system.file_systems import network_file_system
-
-_FOLDER = "foreground"
-"""In the state folder of the mesh."""
+from meshflow.system.file_locks import LOCKS, is_locked, lock_folder
 
 _NODE_SUFFIX = ".node"
 _POLL_S = 0.02
 
 
-def lock_folder(state: Path) -> Path:
-    """The folder with the locks of this host. Locks on a network disk may be invisible to other hosts."""
-    return state / _FOLDER / (socket.gethostname() if network_file_system(state) else "local")
-
-
 def has_commands(state: Path) -> bool:
     """Whether a command of this host is running, or was killed."""
-    return os.path.exists(state / _FOLDER) and bool(CommandLocks.all_in(lock_folder(state)))
+    return os.path.exists(state / LOCKS) and bool(CommandLocks.all_in(lock_folder(state)))
 
 
 class CommandLocks:
@@ -47,6 +38,11 @@ class CommandLocks:
         except OSError:
             return []
 
+    @property
+    def node_file(self) -> Path:
+        """The file that the node keeps locked."""
+        return self._node
+
     def hold_as_command(self) -> IO[bytes]:
         """Take the lock, which lasts until the file is closed. Raises OSError."""
         self._command.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -61,10 +57,10 @@ class CommandLocks:
 
     def has_ended(self, wait_s: float) -> bool:
         """Whether both processes have ended. A node ends soon after its command, and is waited for."""
-        if _is_locked(self._command):
+        if is_locked(self._command):
             return False
         give_up_at = time.monotonic() + wait_s
-        while _is_locked(self._node):
+        while is_locked(self._node):
             if time.monotonic() >= give_up_at:
                 return False
             time.sleep(_POLL_S)
@@ -103,14 +99,3 @@ def _locked(path: Path) -> IO[bytes]:
         file.close()
         raise
     return file
-
-
-def _is_locked(path: Path) -> bool:
-    import fcntl
-
-    try:
-        with path.open("rb") as file:
-            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
-    except OSError as problem:
-        return not isinstance(problem, FileNotFoundError)
-    return False

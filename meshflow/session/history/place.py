@@ -11,7 +11,8 @@ from meshflow.config.config import Config
 from meshflow.errors import MeshflowError
 from meshflow.ids import new_run_id
 from meshflow.network.folder import runtime_folder, state_folder, state_path
-from meshflow.session.history.locks import CommandLocks, lock_folder
+from meshflow.session.history.locks import CommandLocks
+from meshflow.system.file_locks import lock_folder
 from meshflow.system.file_systems import network_file_system
 
 _JOB_VARIABLES = (

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 from meshflow.config.config import Config
 from meshflow.node.store_locator import GivenStore
+from meshflow.protocol import catalog
 from meshflow.protocol.requests import RemoveNodes
 from meshflow.protocol.resources import size_text
 from meshflow.session.history import bound
@@ -43,6 +44,7 @@ class Recorder:
 
     def __init__(self, place: Place, options: list[object]) -> None:
         self._place = place
+        self.node_lock = place.command_locks.node_file
         self._path = sqlite_path(place.url, None) if place.url and not is_mongo(place.url) else None
         with ExitStack() as opened:
             opened.enter_context(place.command_locks.hold_as_node())
@@ -79,6 +81,8 @@ class Recorder:
         place, store, folder = self._place, self._store, Path(self._place.locks)
         with self._view.in_use, self._opened:
             end_runs(store, place.command, time.time())
+            if self._view.node_entries:
+                store.perform([*map(catalog.remove, self._view.node_entries)])
             if self._fallback.has_moved:
                 bound.remove_runs_of(store, place.command)
             place.command_locks.remove()

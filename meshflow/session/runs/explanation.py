@@ -427,4 +427,4 @@ def _node(member: Member, status: NodeStatus | None) -> Node:
             lending={(each.run, each.task) for each, _, is_lending in status.booked if is_lending},
             progress={(each.run, each.task): (done, total) for each, done, total in status.progress},
         )
-    return node._replace(is_behind=status.is_behind, owned=owned)
+    return node._replace(is_behind=status.is_behind, owned=owned, held_elsewhere=status.held_elsewhere)

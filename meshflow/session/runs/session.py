@@ -108,8 +108,9 @@ class Session:
             state = state_path(self.config.settings.mesh.name, os.environ)
             if locks.has_commands(state):
                 from meshflow.session.history.interrupted import end_runs_of_dead_commands
+                from meshflow.system.file_locks import lock_folder
 
-                end_runs_of_dead_commands(mesh.writable_store, locks.lock_folder(state))
+                end_runs_of_dead_commands(mesh.writable_store, lock_folder(state))
 
     @property
     def connections(self) -> Connections:
