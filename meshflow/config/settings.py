@@ -193,7 +193,7 @@ class HistorySettings(Struct):
 
 
 class NotifySettings(Struct):
-    """Notices about runs that end or wait, from the nodes of this host."""
+    """Notices about runs that end or wait, for the whole mesh."""
 
     when: _Words = ("failed", "trouble")
     """`failed`, `completed`, `stopped`, `aborted`, `cancelled`; or `ended`, for all of them; `waiting`; `trouble`."""

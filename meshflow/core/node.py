@@ -17,6 +17,7 @@ from meshflow.core.membership.membership import MemberFields, Membership
 from meshflow.core.membership.relaying import pass_on
 from meshflow.core.membership.view import is_living
 from meshflow.core.node_settings import NodeSettings
+from meshflow.core.notice_relay import NoticeRelay
 from meshflow.core.owner.definitions import Definitions
 from meshflow.core.owner.owner import Owner
 from meshflow.core.standing import MemberEvent, Standing
@@ -50,6 +51,8 @@ from meshflow.protocol.client_messages import (
     Draining,
     Health,
     NodeStatus,
+    NoticeAck,
+    RelayedNotice,
     StoreAnswers,
     StoreAsk,
     StoreFailure,
@@ -144,6 +147,7 @@ class Node:
         """As in `NodeStatus`, according to the shell."""
         self.health: MeshHealth | None = None
         """The shell sets and polls this machine. None: the node belongs to one program."""
+        self.notices = NoticeRelay(self.membership)
         self._refused: dict[str, tuple[Member, float]] = {}
         """By host, the last outdated node, and when it came."""
         self._asks = PendingAsks()
@@ -404,6 +408,8 @@ class Node:
                 return [Send(sender, self.status_at(now, number))]
             case Health() if self.health is not None:
                 return [*self.health.handle(sender, message)]
+            case RelayedNotice() | NoticeAck():
+                return [*self.notices.handle(sender, message)]
             case Drain(number=number):
                 return [Send(sender, Draining(number)), *self.drain(now)]
             case _:

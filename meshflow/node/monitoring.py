@@ -1,27 +1,37 @@
 """What a node tells others about runs: notices of ends and of long waits, and traces.
 
-The node that manages a run tells of it. If it dies at the very end of the run, nobody does. Every node looks at runs
-without a living owner, and the store decides which of them tells (`services/monitor.py`).
+The node that manages a run tells of it. If it dies at the very end of the run, nobody does. For owners without
+recipients, and for runs without a living owner, one other node does (`core/notice_relay.py`).
 
 Invariant: a node without runs does nothing for this. It learns of old runs from the list that it reads in any case.
 """
 
 import asyncio
+import json
 import os
 import time
 from collections.abc import Callable, Sequence
+from dataclasses import asdict
 from hashlib import blake2b
 
-from meshflow.core.notices import may_be_late, pause_s
+from meshflow.core.notice_relay import NoticeRelay, notifier_among
+from meshflow.core.notices import WAITING, Notice, may_be_late, pause_s
 from meshflow.core.spans import PROTOCOL, is_on, protocol_of
 from meshflow.event_log import log_problem
 from meshflow.node.monitor import MonitorProcess, MonitorSetup
-from meshflow.node.notifier import Notices, Notifier
+from meshflow.node.notifier import Notices, Notifier, notice_of
+from meshflow.protocol.client_messages import RelayedNotice
+from meshflow.protocol.effects import Send
 from meshflow.protocol.events import RunFinished
 from meshflow.protocol.member import Member
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.structs import replace
+from meshflow.strict_json import dumps
 from meshflow.system.extras import install_advice, is_installed
+
+_MAX_RELAYED_BYTES = 256 * 1024
+_RELAYING_BUILD = 11
+"""Older nodes do not say whether they have recipients."""
 
 
 class Monitoring:
@@ -60,14 +70,25 @@ class Monitoring:
         if self._traces is not None:
             self._traces.submit([event.run])
 
+    def send_relayed(self, relay: NoticeRelay) -> None:
+        """Send the notices that other nodes have relayed."""
+        while relay.received:
+            try:
+                self._notifier.send(Notice(**json.loads(relay.received.pop(0))))
+            except (ValueError, TypeError) as problem:
+                log_problem(f"a notice of another node cannot be read: {problem}")
+
     def check_open_runs(self, records: Sequence[RunRecord]) -> None:
         """The node has read the open runs."""
         assert self._longer_than_s is not None
         if not records or time.monotonic() < self._check_at or not self._waits.is_idle.is_set():
             return
         now, me = time.time(), self._me().id
-        others = {member.id for member in self._alive()} - {me}
-        runs = [run.run for run in records if run.owner not in others and may_be_late(run, now, self._longer_than_s)]
+        alive = self._alive()
+        others = {each.id for each in alive if WAITING in each.notified_states or each.build < _RELAYING_BUILD}
+        stands_in = notifier_among(alive, WAITING) == me
+        own = [run for run in records if run.owner == me or (stands_in and run.owner not in others)]
+        runs = [run.run for run in own if may_be_late(run, now, self._longer_than_s)]
         if runs:
             self._check_at = time.monotonic() + pause_s(self._longer_than_s)
             self._waits.submit(runs)
@@ -81,6 +102,17 @@ class Monitoring:
     def close(self, grace_s: float) -> None:
         """Send the waiting notices, in at most this time. This blocks."""
         self._notifier.close(grace_s)
+
+
+def relay_end(relay: NoticeRelay, event: RunFinished) -> list[Send]:
+    """The messages that let another node report the end of a workflow run, if this node does not."""
+    if not relay.is_wanted_elsewhere(event.state):
+        return []
+    notice = notice_of(event)
+    text = dumps(asdict(notice), ascii_only=True)
+    if len(text) > _MAX_RELAYED_BYTES:
+        text = dumps(asdict(replace(notice, reason=notice.text, arguments={})), ascii_only=True)
+    return relay.relay(RelayedNotice(event.run, text.encode()), event.state)
 
 
 def _can_export() -> bool:

@@ -65,6 +65,19 @@ class Notices(Struct):
         """Whether there is a command, a webhook or a mail address."""
         return bool(self.command or self.webhook or self.email)
 
+    @property
+    def states(self) -> tuple[str, ...]:
+        """As `Member.notified_states`."""
+        ends = [state.value for state in State if state.is_final and (state.value in self.when or ENDED in self.when)]
+        waits = [WAITING] if WAITING in self.when else []
+        return (*ends, *waits) if self.has_recipients else ()
+
+
+def notice_of(event: RunFinished) -> Notice:
+    """The notice that a workflow run has ended."""
+    outcome = read_outcome(RunEnded(State(event.state), event.reason, event.facts))
+    return end_notice(event.run, event.name, event.state, outcome, event.arguments or {})
+
 
 class Notifier:
     """Sends notices to the recipients in `notices`, and to `call`. Any thread may use it."""
@@ -89,8 +102,7 @@ class Notifier:
     def notify_end(self, event: RunFinished) -> None:
         """A workflow run has ended."""
         if self._channels:
-            outcome = read_outcome(RunEnded(State(event.state), event.reason, event.facts))
-            self.send(end_notice(event.run, event.name, event.state, outcome, event.arguments or {}))
+            self.send(notice_of(event))
 
     def send(self, notice: Notice) -> None:
         """Send a notice, if its state was asked for."""

@@ -45,7 +45,7 @@ from meshflow.node.folder_claims import ClaimTracker
 from meshflow.node.host_history import HostHistory
 from meshflow.node.keeper_options import KeeperOptions, RedisOptions
 from meshflow.node.loop import NodeLoop
-from meshflow.node.monitoring import Monitoring
+from meshflow.node.monitoring import Monitoring, relay_end
 from meshflow.node.notifier import Notices
 from meshflow.node.redis_service import RedisService
 from meshflow.node.share import Share, ShareOptions
@@ -56,6 +56,7 @@ from meshflow.processes.supervisor.launcher import raise_descriptor_limit
 from meshflow.processes.supervisor.pool import SupervisorSettings
 from meshflow.protocol import wire
 from meshflow.protocol.client_messages import AskStatus, Incident, NodeStatus
+from meshflow.protocol.events import RunFinished
 from meshflow.protocol.member import Destination, Endpoints, Member, Status, upgrade_steps
 from meshflow.protocol.permits import CommandReport
 from meshflow.protocol.replicas import SET_PREFIX
@@ -260,7 +261,7 @@ async def _serve(options: NodeOptions, share: Share, opened: ExitStack) -> int:
     shell = NodeLoop(node, transport, storage, options.supervisor, loop, ring, shelf, locator.value_files, claims)
     registering: asyncio.Task[None] | None = None
     monitoring = Monitoring(options.notices, options.key_file or "", lambda: node.membership.me, node.membership.alive)
-    shell.on_run_end = monitoring.ended
+    _report_ends(shell, monitoring)
     shell.on_open_runs = monitoring.check_open_runs if monitoring.wants_runs else None
     side_processes = SideProcesses(options.key_file or "", lambda: node.membership.me, node.membership.alive)
     shell.on_schedules, shell.on_pools = side_processes.update_watches, partial(_follow_pools, shell, side_processes)
@@ -288,7 +289,19 @@ async def _serve(options: NodeOptions, share: Share, opened: ExitStack) -> int:
         await shell.close(max(_CLOSE_GRACE_S, options.supervisor.kill_grace_s))
         shelf.close()
         spool.close()
+        monitoring.send_relayed(node.notices)
         monitoring.close(_NOTIFY_GRACE_S)
+
+
+def _report_ends(shell: NodeLoop, monitoring: Monitoring) -> None:
+    relay = shell.node.notices
+
+    def ended(event: RunFinished) -> None:
+        monitoring.ended(event)
+        shell.send(relay_end(relay, event))
+
+    shell.on_run_end = ended
+    shell.pollers += [partial(monitoring.send_relayed, relay), lambda: shell.send(relay.poll())]
 
 
 def _watch_health(
@@ -437,6 +450,7 @@ def _member(options: NodeOptions, transport: Transport, resources: str) -> Membe
         resources=resources,
         software=installed().digest,
         notifies=options.notices.has_recipients and TROUBLE in options.notices.when,
+        notified_states=options.notices.states,
     )
 
 

@@ -264,6 +264,20 @@ class Health(Struct, tag=205):
     is_answer: bool = False
 
 
+class RelayedNotice(Struct, tag=183):
+    """Owner to node: report the end of this workflow run to your recipients. Repeated until NoticeAck."""
+
+    run: RunId
+    notice: bytes
+    """As JSON."""
+
+
+class NoticeAck(Struct, tag=184):
+    """The answer to RelayedNotice."""
+
+    run: RunId
+
+
 class Drain(Struct, tag=25):
     """Finish or return your jobs, then leave (`meshflow stop NODE`). Answered by Draining."""
 

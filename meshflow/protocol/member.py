@@ -153,6 +153,8 @@ class Member(Struct, tag=46):
     """Whether the node has recipients for notifications about the mesh (`core/mesh_health.py`)."""
     folder_claims: FolderClaims | None = None
     """None: it serves only the very folders to which runs were bound."""
+    notified_states: tuple[str, ...] = ()
+    """The states of runs, including `waiting`, for which the node has recipients (`core/notice_relay.py`)."""
 
     @property
     def addresses(self) -> tuple[str, ...]:

@@ -15,7 +15,9 @@ from meshflow.protocol.client_messages import (
     Draining,
     Health,
     NodeStatus,
+    NoticeAck,
     OpenCalls,
+    RelayedNotice,
     StoreAnswers,
     StoreAsk,
     Vitals,
@@ -431,4 +433,6 @@ Message = (
     | FitAnswer
     | PermitsWanted
     | PermitsGranted
+    | RelayedNotice
+    | NoticeAck
 )

@@ -10,9 +10,11 @@ from meshflow.node.monitoring import Monitoring
 from meshflow.node.notifier import Notices
 from meshflow.protocol.member import Member
 from meshflow.protocol.structs import replace
+from meshflow.version import BUILD
 from tests.client.run_stories import DAG, OWNER, RECORD, RUN, WORKER
 
-ME, OTHER = Member(OWNER, "tcp://127.0.0.1:1"), Member(WORKER, "tcp://127.0.0.1:2")
+ME = Member(OWNER, "tcp://127.0.0.1:1", notified_states=("waiting",))
+OTHER = Member(WORKER, "tcp://127.0.0.1:2")
 
 
 def monitoring(notices: Notices) -> Monitoring:
@@ -29,6 +31,19 @@ def test_only_old_workflow_runs_without_another_live_owner_are_monitored(monkeyp
     node.check_open_runs([RECORD, replace(RECORD, run=RunId("own"), owner=OWNER)])
     node.close(0.0)
     assert orders == [[RUN, "own"]]
+
+
+@pytest.mark.parametrize(("states", "expected"), [((), [[RUN]]), (("waiting",), [])])
+def test_the_runs_of_an_owner_without_recipients_are_monitored(
+    monkeypatch: pytest.MonkeyPatch, states: tuple[str, ...], expected: object
+) -> None:
+    orders: list[list[RunId]] = []
+    monkeypatch.setattr(MonitorProcess, "submit", lambda _, runs: orders.append(runs))
+    owner = replace(OTHER, build=BUILD, notified_states=states)
+    node = Monitoring(Notices(("waiting",), command="true", longer_than_s=600.0), "", lambda: ME, lambda: [ME, owner])
+    node.check_open_runs([replace(RECORD, owner=WORKER)])
+    node.close(0.0)
+    assert orders == expected
 
 
 def test_runs_are_not_monitored_without_setting_or_recipients() -> None:
