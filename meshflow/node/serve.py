@@ -242,13 +242,8 @@ async def _serve(options: NodeOptions, share: Share, opened: ExitStack) -> int:
     member = replace(member, store_id=store_id, lifetime_s=share.lifetime_s, **locator.member_fields())
     claims = None if member.is_guest else _claim_tracker(options, ring)
     member = replace(member, folder_claims=claims.claims if claims else None)
-    worker = WorkerSettings(slots=member.slots, capacity=share.capacity, kill_grace_s=options.supervisor.kill_grace_s)
-    settings = NodeSettings(PRESETS[options.preset], worker, retention=options.retention, idle_s=options.idle_s)
-    settings = replace(settings, command_lock=str(options.command_lock or ""))
     spool = FileSpool(lambda: state_folder(options.mesh, os.environ))
-    definitions, rng = wire.StoredDefinitions(), random.SystemRandom()
-    node = Node(member, settings, definitions, rng, loop.time(), __version__, spool, CronCalendar())
-    node.limits.has_exited = _has_exited
+    node = _node(options, member, share, spool, loop.time())
 
     borrow = partial(_borrow_store, node, ring, limits, options, locator)
 
@@ -291,6 +286,22 @@ async def _serve(options: NodeOptions, share: Share, opened: ExitStack) -> int:
         spool.close()
         monitoring.send_relayed(node.notices)
         monitoring.close(_NOTIFY_GRACE_S)
+
+
+def _node(options: NodeOptions, member: Member, share: Share, spool: FileSpool, now: float) -> Node:
+    worker = WorkerSettings(slots=member.slots, capacity=share.capacity, kill_grace_s=options.supervisor.kill_grace_s)
+    settings = NodeSettings(
+        PRESETS[options.preset],
+        worker,
+        retention=options.retention,
+        idle_s=options.idle_s,
+        command_lock=str(options.command_lock or ""),
+    )
+    node = Node(
+        member, settings, wire.StoredDefinitions(), random.SystemRandom(), now, __version__, spool, CronCalendar()
+    )
+    node.limits.has_exited = _has_exited
+    return node
 
 
 def _report_ends(shell: NodeLoop, monitoring: Monitoring) -> None:

@@ -306,16 +306,20 @@ class Bookings:
                 free, held_slots = _minus(free, self._held), self._held.get(CPUS, 0) if has_turn else 0
             else:
                 self.lacks_slots |= has_turn and missing == [CPUS] and needs[CPUS] == 1
+        self._keep_slots(held_slots, idle_slots, lending)
+        self.is_active = bool(self._wants or self._booked or self._jobs)
+        if self.permits:
+            self._return_permits(now)
+        return new
+
+    def _keep_slots(self, held_slots: int, idle_slots: int, lending: Container[Attempt]) -> None:
+        """For the want that holds."""
         self.lacks_slots |= bool(held_slots or self._booked)
         if idle_slots >= self.kept_slots:
             # Each job here has a slot, and keeps it. One that has not begun would be returned and sent again forever.
             held_slots = min(held_slots, idle_slots - self.kept_slots)
         own_count = sum(attempt not in lending for attempt in self._jobs)  # Their slots are theirs already.
         self.kept_slots += min(held_slots, max(0, self._slots - self.kept_slots - own_count))
-        self.is_active = bool(self._wants or self._booked or self._jobs)
-        if self.permits:
-            self._return_permits(now)
-        return new
 
     def _in_order(self, wants: Iterable[_Want], lending: Container[Attempt]) -> list[_Want]:
         """Invariant 2."""
