@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from meshflow.containers.container_task import ContainerTask
     from meshflow.core.notices import Notice
     from meshflow.core.reasons import Reason
-    from meshflow.errors import MeshflowError, NoValueSent, TaskFailed
+    from meshflow.errors import MeshflowError, NoValueSent, TaskFailed, WaitClosed
     from meshflow.executor import Executor
     from meshflow.models.action import Action
     from meshflow.models.wiring import Handle
@@ -52,6 +52,7 @@ if TYPE_CHECKING:
     from meshflow.tasks.shell_task import ShellTask
     from meshflow.tasks.sleeping import sleep
     from meshflow.tasks.wait_task import wait_for
+    from meshflow.views.open_waits import OpenWait
     from meshflow.views.output import Line
     from meshflow.views.plan import RunPlan
     from meshflow.views.references import Ambiguous, NotFound, WaitTimeout
@@ -84,6 +85,7 @@ __all__ = [
     "NotFound",
     "NotebookTask",
     "Notice",
+    "OpenWait",
     "PlannedRetry",
     "Reason",
     "RemoteError",
@@ -98,6 +100,7 @@ __all__ = [
     "TaskFunction",
     "ValueRefused",
     "Volume",
+    "WaitClosed",
     "WaitTimeout",
     "WorkflowFunction",
     "WrongKey",
@@ -136,7 +139,7 @@ _NAMES = {
     "containers.container_task": "ContainerTask",
     "core.notices": "Notice",
     "core.reasons": "Reason",
-    "errors": "MeshflowError NoValueSent TaskFailed",
+    "errors": "WaitClosed MeshflowError NoValueSent TaskFailed",
     "executor": "Executor",
     "models.action": "Action",
     "models.wiring": "Handle",
@@ -165,6 +168,7 @@ _NAMES = {
     "tasks.wait_task": "wait_for",
     "views.output": "Line",
     "views.plan": "RunPlan",
+    "views.open_waits": "OpenWait",
     "views.references": "Ambiguous NotFound WaitTimeout",
     "tasks.file_finder": "find_files",
     "volumes.file_ref": "FileRef",

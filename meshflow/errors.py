@@ -2,6 +2,7 @@
 
     MeshflowError
     ├── UsageError        correct your call, your configuration or your key; nothing was changed
+    │   └── WaitClosed    the wait for a sent value is answered, has timed out, or was cancelled
     ├── WorkflowError     the user's code or graph cannot run as it is
     ├── PeerError         a peer has sent invalid data; never leaves the node
     ├── StoreError        the store refused a request or cannot be reached; the shell repeats some requests
@@ -80,6 +81,10 @@ class UsageError(MeshflowError):
 class NotRetryable(UsageError):
     """This run cannot be retried, because it is running, has completed, lacks data that a retry needs, or has tasks
     that may run at most once. No new run was created."""
+
+
+class WaitClosed(UsageError):
+    """The wait with this ID takes no value, because it is answered, has timed out, or was cancelled."""
 
 
 class WorkflowError(MeshflowError):

@@ -90,6 +90,7 @@ class AsyncRunHandle(AsyncWrapper[RunHandle]):
     stop = awaitable(RunHandle.stop)
     task_names = awaitable(RunHandle.task_names)
     view = awaitable(RunHandle.view)
+    waits = awaitable(RunHandle.waits)
 
     @property
     def session(self) -> "AsyncClient":

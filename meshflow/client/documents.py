@@ -24,8 +24,10 @@ if TYPE_CHECKING:
     from meshflow.client.schedules import Plan
     from meshflow.flows.registry import Registration
     from meshflow.queue.models import JobEvent
+    from meshflow.session.runs.sending import Delivery
     from meshflow.session.runs.summary import RunSummary
     from meshflow.views.nodes import CallCounts, NodeReport, Problem
+    from meshflow.views.open_waits import OpenWait
     from meshflow.views.output import Line
     from meshflow.views.pools import PoolReport
     from meshflow.views.replicas import Replication
@@ -135,6 +137,8 @@ def calls_document(calls: "CallCounts") -> Document:
 
 def view_document(view: "RunView", *, with_tasks: bool = True) -> Document:
     """A workflow run with its dag runs and their tasks, from its logs."""
+    from meshflow.views.open_waits import open_waits  # Commands that read no log do not need it.
+
     return document(
         "run_detail",
         view.run,
@@ -153,7 +157,38 @@ def view_document(view: "RunView", *, with_tasks: bool = True) -> Document:
         **user_fields(view),
         retry_of=view.retry_of,
         counts={"total": view.counts.total, "done": view.counts.done, "reused": view.reused},
+        waits=[*map(wait_document, open_waits(view, (), 0.0))],
         dags=[_dag_document(dag, dag.tasks if with_tasks else ()) for dag in view.dags.values()],
+    )
+
+
+def wait_document(wait: "OpenWait") -> Document:
+    """A wait that needs a value."""
+    return document(
+        "wait",
+        wait.id,
+        name=wait.name,
+        about=wait.about or None,
+        task=wait.task,
+        label=wait.label or None,
+        dag=wait.dag,
+        type=wait.type or None,
+        since=instant(wait.since),
+        until=instant(wait.until),
+        command=wait.command,
+    )
+
+
+def delivery_document(run: RunId, name: str, delivery: "Delivery") -> Document:
+    """A value that was sent."""
+    return document(
+        "delivery",
+        run,
+        name=name,
+        value=delivery.value,
+        warning=delivery.warning or None,
+        wait=delivery.wait and wait_document(delivery.wait),
+        is_repeat=delivery.is_repeat,
     )
 
 

@@ -21,7 +21,7 @@ from urllib.parse import quote, unquote, urlencode, urlsplit
 
 from meshflow.config.durations import Duration, wait_s
 from meshflow.config.spelling import FileValue
-from meshflow.errors import MeshflowError, UsageError
+from meshflow.errors import MeshflowError, UsageError, WaitClosed
 from meshflow.ids import RunId
 from meshflow.jsonable import jsonable
 from meshflow.moved import names_of
@@ -33,6 +33,7 @@ from meshflow.session.runs.results import RunFailed
 from meshflow.session.runs.session import Session
 from meshflow.strict_json import MEDIA_TYPE, dumps, loads
 from meshflow.system.users import current_user
+from meshflow.views.open_waits import OpenWait
 from meshflow.views.output import Line
 from meshflow.views.references import NotFound, WaitTimeout
 from meshflow.views.rows import Row
@@ -269,11 +270,17 @@ class PageRun(RunHandle):
         action = "stop" if stop is Stop.STOP else "cancel"
         return not self._page.request(f"/runs/{self.id}/{action}", {})["has_ended"]
 
-    def _send(self, name: str, value: object, force: bool) -> str:
+    def waits(self) -> list[OpenWait]:
+        """The waits of the run that need a value now."""
+        return [_open_wait(each) for each in self._page.request(f"/runs/{self.id}/waits")["items"]]
+
+    def _send(self, name: str, value: object, id: str | None, key: str | None, force: bool) -> str:
         from meshflow.models.sent_values import pack_value, unpack_value
 
         content = {"name": name, "value": unpack_value(pack_value(name, value)), "force": force}
-        return str(self._page.request(f"/runs/{self.id}/send", content)["warning"] or "")
+        if (id is not None or key is not None) and "waits" not in self._page.request(f"/runs/{self.id}"):
+            raise UsageError("the version of this dashboard would ignore id= and key=; upgrade it")
+        return str(self._page.request(f"/runs/{self.id}/send", content | {"id": id, "key": key})["warning"] or "")
 
     def _pause(self, at: float | None) -> bool:
         return bool(self._page.request(f"/runs/{self.id}/{'resume' if at is None else 'pause'}", {})["accepted"])
@@ -311,6 +318,12 @@ def _tls_context(certificate: str | os.PathLike[str] | None) -> ssl.SSLContext:
     return context
 
 
+def _open_wait(item: Mapping[str, Any]) -> OpenWait:
+    texts = {name: item[name] or "" for name in ("name", "about", "task", "label", "dag", "type", "command")}
+    until = item["until"] and datetime.fromisoformat(item["until"]).timestamp()
+    return OpenWait(id=item["id"], since=datetime.fromisoformat(item["since"]).timestamp(), until=until, **texts)
+
+
 def _line(item: Mapping[str, Any]) -> Line:
     at = datetime.fromisoformat(item["at"]).timestamp()
     return Line(
@@ -330,6 +343,8 @@ def _error(document: Mapping[str, Any]) -> MeshflowError:
     match document.get("code"):
         case "not_found":
             return NotFound(message)
+        case "wait_closed":
+            return WaitClosed(message)
         case "usage" | "invalid":
             return UsageError(message)
     return MeshflowError(message)

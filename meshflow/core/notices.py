@@ -162,7 +162,8 @@ def _waits(run: Run, nodes: Sequence[Node], now: float) -> Iterator[tuple[float,
         return
     activities = [each.code for dag in run.dags.values() for each in of_activities(dag, nodes).values()]
     if sum(task.state is State.RUNNING for task in tasks) == activities.count(WAITING_FOR_CALLS):
-        yield since, key, next((each for each in reason.because if each.code != WAITING_FOR_CALLS), reason)
+        causes = [each for each in reason.because if each.code != WAITING_FOR_CALLS] or [reason]
+        yield from [(since, key, each) for each in causes if each.code != "sleeping"][:1]
 
 
 def _moved_at(tasks: Sequence[Task]) -> float:

@@ -73,6 +73,7 @@ _ENDS = ("upstream_failed", "skipped_by_branch", "completed", "reused", "failed"
 _OF_QUEUES = ("no_node_for_queue", "node_draining", "slots_busy", "limit_reached", "starting")
 _OF_NEEDS = ("no_node_with_resource", "resource_busy", "waiting_for_pool", "pool_paused")
 
+_MAX_COMMANDS = 20
 _MAX_NAMED = 3
 
 _MISMATCHES: dict[int, str] = {
@@ -316,8 +317,9 @@ def of_waiting(task: Task, subject: str, nodes: Sequence[Node], wait: Wait = UNK
             return Reason(
                 "sleeping", subject, f"sleeps until {_format_time(own.until, own.since)}", own.since, own.until
             )
-        text = f"waits until a value for {own.name!r} is sent"
+        text = f"waits until a value for {own.subject} is sent"
         text += "" if own.until is None else f", or times out at {_format_time(own.until, own.since)}"
+        text += f" (ID {own.id})" if own.id else ""
         return Reason("waiting_for_value", subject, text, own.since, own.until, own.command)
     if is_suspended(task):
         return Reason(WAITING_FOR_CALLS, subject, "is suspended, and waits for its calls", task.queued_at)
@@ -678,6 +680,7 @@ def _of_groups(
     groups: dict[object, tuple[list[Task], Wait]] = {}
     keys: dict[object, object] = {}
     delayed = []
+    asking = []
     queued, running, building = State.QUEUED, State.RUNNING, [node for node in nodes if node.builds]
     unserved = [node for node in nodes if node.folder_waits]
     for tasks, waits, explained in dags:
@@ -689,13 +692,24 @@ def _of_groups(
                 groups.setdefault(key, ([], UNKNOWN_WAIT))[0].append(task)
             elif task.state is queued and task.next_at is not None:
                 delayed.append(task)
+            elif task.wait and task.wait.id and awaited_value(task):
+                asking.append(task)
             elif task.state is queued:
                 wait = waits.get(index, task.queue)
                 if (own := (task.queue, task.needs, task.at_most_once, task.limit, task.wait, wait)) not in keys:
                     keys[own] = _group_of(task, nodes, wait)
                 groups.setdefault(keys[own], ([], wait))[0].append(task)
     found = [of_task(group[0], nodes, _group_subject(group), wait) for group, wait in groups.values()]
-    return found + _of_delayed(delayed)
+    return _of_asking(asking) + found + _of_delayed(delayed)
+
+
+def _of_asking(tasks: Sequence[Task]) -> list[Reason]:
+    """Each wait for a value has its own command. These are told for the first ones."""
+    found = [of_task(task, ()) for task in tasks[:_MAX_COMMANDS]]
+    if later := tasks[_MAX_COMMANDS:]:
+        text = "waits for a value too; `meshflow status RUN -o json` lists all waits"
+        found.append(Reason("waiting_for_value", _group_subject(later), text))
+    return found
 
 
 def _group_of(task: Task, nodes: Sequence[Node], wait: Wait) -> object:

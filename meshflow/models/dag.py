@@ -302,6 +302,7 @@ def _shape(task: BaseTask, payload: str, fingerprint: str, *, persist: bool) -> 
         splits_without_results=task._splits_without_results,
         is_wired=task.returns_result,
         wait_name=task._wait_name,
+        wait_about=task._wait_about,
         wait_s=task._wait_s,
         wait_type=task._wait_type,
         may_lend=bool(read_needs(needs).named) and task._has_callees(),

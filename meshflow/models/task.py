@@ -82,6 +82,7 @@ _NOT_FINGERPRINTED = frozenset(
     "_foretells",
     "_defaults",
     "_wait_s",
+    "_wait_about",
 }
 
 
@@ -156,8 +157,11 @@ class BaseTask:
     """A digest of the default volume and the environments of the tasks that it may call."""
     _is_wait = False
     _wait_name = _wait_type = ""
+    _wait_about = ""
     _wait_s: float | None = None
     """As in `TaskSpec`."""
+    _about_digest = ""
+    """Of the `about=` of a wait. Its text may be shortened, or differ between processes."""
     _sleep_place: str | None = None
     """For a `sleep`: its place in the code of its caller, if it has a caller. None: it is no sleep."""
     _job_need_functions: Mapping[str, Callable[..., object]] = {}

@@ -111,6 +111,8 @@ class TaskSpec(NamedTuple):
     """Whether it needs named resources, and refers to tasks that it may call."""
     is_sleep: bool = False
     """Whether its wait is a `sleep`, which takes no value, and completes after `wait_s`."""
+    wait_about: str = ""
+    """What its wait is about, for people."""
 
     @property
     def takes_value(self) -> bool:

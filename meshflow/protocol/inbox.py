@@ -1,6 +1,6 @@
 """The values that are sent to a run, and the tasks that wait for them (`docs/internals/waiting.md`)."""
 
-from meshflow.ids import RunId, dag_run_id, workflow_of
+from meshflow.ids import RunId, dag_run_id, short_digest, workflow_of
 from meshflow.protocol.structs import Struct
 
 
@@ -15,6 +15,10 @@ class SentValue(Struct, tag=175):
     """In a retry, for a value that a called wait has got before: only a wait with this context gets it."""
     user: str = ""
     """Who has sent the value."""
+    wait_id: str = ""
+    """The only wait that may get the value. It is the `context` too, so that version 0.4.0 gives it to no other."""
+    key: str = ""
+    """Chosen by the sender. An inbox has at most one value with each key."""
 
 
 class ValueWait(Struct, tag=176):
@@ -33,6 +37,19 @@ class ValueWait(Struct, tag=176):
     context: str = ""
     """Of a wait that a task has called (`core/owner/wait_contexts.py`)."""
     is_sleep: bool = False
+    id: str = ""
+    """Empty for a sleep, and if version 0.4.0 has written the entry."""
+    about: str = ""
+
+    @property
+    def subject(self) -> str:
+        """The name, and what the wait is about, for a sentence."""
+        return f"{self.name!r} about {self.about!r}" if self.about else repr(self.name)
+
+
+def wait_id(dag_run: RunId, task: int) -> str:
+    """The ID of the wait of a task. The letter keeps parsers from taking it for a number."""
+    return "w" + short_digest(f"{dag_run} {task}".encode(errors="surrogatepass"))[:12]
 
 
 def inbox_of(run: RunId) -> RunId:

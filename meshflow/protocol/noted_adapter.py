@@ -84,7 +84,8 @@ def _describe_wait(wait: ValueWait) -> str:
     if wait.is_sleep:
         return "its sleep is over" if wait.is_over else f"sleeps for {(wait.until or 0.0) - wait.since:g} s"
     if not wait.is_over:
-        return f"waits for a value; to send it: {wait.command}"
+        about = f" about {wait.about!r}" if wait.about else ""
+        return f"waits for a value{about}; to send it: {wait.command}"
     if wait.value is None:
         return "its timeout has passed"
     return f"its value has arrived from {wait.value.user}" if wait.value.user else "its value has arrived"

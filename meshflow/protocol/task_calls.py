@@ -52,6 +52,8 @@ class ReadEnds(Struct, tag=193):
     """Asks for the caller's ended calls from this position on, in the order of the log. The answer is `CallEnds`."""
 
     start: int
+    awaited: tuple[str, ...] = ()
+    """The caller can only go on when one of these calls has ended. Empty: this is unknown."""
 
 
 class ReadValues(Struct, tag=194):

@@ -101,8 +101,8 @@ def _result_of(wiring: Wiring, returned: Any, queue: str) -> Handle[Any]:
 
 def given_to(task: BaseTask) -> object:
     """Its arguments, without the lists of a map, so that a retry finds its rows if others were added or removed."""
-    if task._sleep_place:
-        return task.name, task._sleep_place
+    if task._sleep_place or task._about_digest:
+        return task.name, task._sleep_place or task._about_digest
     own = vars(task)
     return task.name, own.get("_arguments"), own.get("_keywords"), task.job_options.at_most_once and own.get("_lists")
 

@@ -9,6 +9,8 @@ from typing import Any
 from meshflow.config.amounts import read
 from meshflow.config.durations import Duration, wait_limit
 from meshflow.errors import NoValueSent, UsageError
+from meshflow.fingerprints.digest import digest_of
+from meshflow.labels import ELLIPSIS
 from meshflow.models.action import Action
 from meshflow.models.calling import callable_in_tasks
 from meshflow.models.datastore import DataStoreDocument
@@ -17,8 +19,10 @@ from meshflow.models.signal import TaskSignal
 from meshflow.models.task import BaseTask
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import MultiTaskData
-from meshflow.models.wiring import Handle, current_wiring
+from meshflow.models.wiring import Handle, current_wiring, map_leaves
 from meshflow.protocol.inbox import ValueWait
+
+_MAX_ABOUT_CHARS = 2000
 
 
 class WaitTask(BaseTask):
@@ -56,15 +60,22 @@ class WaitTask(BaseTask):
         return Action.of(unpack_value(self._ended_wait.value, self._wait_type))
 
 
-@callable_in_tasks
 def wait_for(
-    name: str, timeout: Duration | None = None, *, after: object = None, type: type | None = None, queue: str = "task"
+    name: str,
+    timeout: Duration | None = None,
+    *,
+    about: object = None,
+    after: object = None,
+    type: type | None = None,
+    queue: str = "task",
 ) -> Handle[Any]:
     """A handle of the next value that `meshflow send RUN NAME VALUE` or `run.send` delivers. The wait takes no slot.
 
     Args:
         name: The name of the value, and of the task.
         timeout: After this time, the task fails with `NoValueSent`, a `TimeoutError`. None: no limit.
+        about: The subject of the question, which is shown with it as text. A task waits for the results of handles in
+            it. In a workflow function, the wait begins after their tasks, and shows the names of these.
         after: A handle or a list of handles. The wait begins when these tasks have ended.
         type: `bool`, `int`, `float`, `str`, `list` or `dict`. Other values are refused.
         queue: The queue of the short job that passes the value on.
@@ -76,9 +87,30 @@ def wait_for(
     wait_s = read(f"wait_for({name!r}): timeout", wait_limit, timeout)
     if type not in (None, bool, int, float, str, list, dict):
         raise UsageError(f"wait_for({name!r}): type is {type!r:.80}, but must be one of {', '.join(TYPES)}")
+    if current_wiring() is None:
+        about = map_leaves(about, lambda leaf: leaf.result() if isinstance(leaf, Handle) else leaf)
+    plain_name = name[:]  # The name may be of an enumeration.
+    type_name = "" if type is None else type.__name__
+    return _add_wait(plain_name, None if wait_s is None else float(wait_s), type_name, queue, about, after)
+
+
+@callable_in_tasks
+def _add_wait(name: str, wait_s: float | None, type_name: str, queue: str, about: object, after: object) -> Handle[Any]:
     wiring = current_wiring()
     if wiring is None:
         raise UsageError(f"wait_for({name!r}) is called outside of a workflow; call it in a @workflow or a @task")
-    name, type_name = name[:], "" if type is None else type.__name__  # The name may be of an enumeration.
-    task = WaitTask(wiring.unique_name(name), name, None if wait_s is None else float(wait_s), type_name, queue)
-    return wiring.order(wiring.add(task, ()), after)
+    task = WaitTask(wiring.unique_name(name), name, wait_s, type_name, queue)
+    judged = list(after) if isinstance(after, list | tuple) else [] if after is None else [after]
+
+    def named(leaf: object) -> object:
+        if not isinstance(leaf, Handle):
+            return leaf
+        judged.append(leaf)
+        return f"the result of {leaf.name}"
+
+    if about is not None:  # Other waits keep the fingerprints of version 0.4.0.
+        subject = map_leaves(about, named)
+        text = str(subject).encode(errors="backslashreplace").decode()
+        task._wait_about = text if len(text) <= _MAX_ABOUT_CHARS else text[:_MAX_ABOUT_CHARS] + ELLIPSIS
+        task._about_digest = digest_of(subject)
+    return wiring.order(wiring.add(task, ()), judged)

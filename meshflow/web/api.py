@@ -21,7 +21,7 @@ from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 from starlette.routing import Route
 
-from meshflow.client.documents import Document, document
+from meshflow.client.documents import Document, delivery_document, document
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.models.sent_values import TypedText
 from meshflow.protocol.requests import GetField
@@ -270,8 +270,10 @@ async def _send(api: Api, request: Request) -> Response:
         raise UsageError("the request needs a 'name', and either a 'value' or a 'text'")
     run = await run_in_threadpool(api.client.run, request.path_params["run"])
     value, force = content.get("value", TypedText(text)), content.get("force") is True
-    sent = await run_in_threadpool(send_value, run, name, value, force=force)
-    return json_response(document("delivery", run.id, name=name, value=sent.value, warning=sent.warning or None))
+    sent = await run_in_threadpool(
+        send_value, run, name, value, id=content.get("id"), key=content.get("key"), force=force
+    )
+    return json_response(delivery_document(run.id, name, sent))
 
 
 def _arguments(content: Mapping[str, object]) -> dict[str, object]:
@@ -366,7 +368,9 @@ ENDPOINTS = (
              body={"dry_run": "only tell what would run again", "arguments": "changed arguments"}),
     Endpoint("POST", "/runs/{run}/send", _send, "Send a value to a wait_for of the run.",
              body={"name": "the name in wait_for", "value": "any JSON value", "force": "as --force",
-                   "text": "in place of value: a text that is read as by `meshflow send`"}),
+                   "text": "in place of value: a text that is read as by `meshflow send`",
+                   "id": "the only wait that may get the value", "key": "a repeat with this key has no effect"}),
+    Endpoint("GET", "/runs/{run}/waits", _query(queries.waits), "The waits that need a value, with their IDs."),
     Endpoint("POST", "/runs/{run}/stop", _end_run("stop"), "Start nothing new, and let running tasks end."),
     Endpoint("POST", "/runs/{run}/cancel", _end_run("cancel"), "End a run at once."),
     Endpoint("POST", "/runs/{run}/pause", _pause_run("pause"), "Start no further task until the run is resumed."),

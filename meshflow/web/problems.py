@@ -2,7 +2,7 @@
 
 from meshflow.client.documents import Document, error_document
 from meshflow.client.exit_codes import ExitCode, exit_code_for_error
-from meshflow.errors import MeshflowError, StoreError
+from meshflow.errors import MeshflowError, StoreError, WaitClosed
 
 _STATUSES = {
     ExitCode.NOT_FOUND: 404,
@@ -18,5 +18,7 @@ def describe_error(problem: BaseException) -> tuple[Document, int]:
     if not isinstance(problem, MeshflowError):
         return error_document("failure", 1, f"the request has failed with {type(problem).__name__}: {problem}"), 500
     code = exit_code_for_error(problem)
+    if isinstance(problem, WaitClosed):
+        return error_document("wait_closed", int(code), str(problem), None), 409
     status = _STATUSES.get(code, 503 if isinstance(problem, StoreError) else 409)
     return error_document(code.name.lower(), int(code), str(problem), problem.hint or None), status

@@ -28,11 +28,12 @@ from meshflow.client.documents import (
     summary_document,
     task_document,
     view_document,
+    wait_document,
     warning_document,
 )
 from meshflow.client.pools import pools_of
 from meshflow.client.run_search import RunSearch, all_runs
-from meshflow.core.reasons import awaited_value, failures
+from meshflow.core.reasons import failures
 from meshflow.core.run.task_table import sanitize
 from meshflow.errors import StoreUnavailable, UsageError
 from meshflow.ids import dag_run_name, is_calls, matches_user, workflow_of
@@ -62,6 +63,7 @@ if TYPE_CHECKING:
     from meshflow.client.client import Client
     from meshflow.views.run import DagView, RunView, TaskView
 
+_MAX_FORMS = 200
 _MAX_LISTED = 500
 _MAX_TASKS = 1000
 _MAX_SPANS = 2000
@@ -271,8 +273,8 @@ def run(context: QueryContext, request: QueryRequest) -> Document:
         content["explanation"] = reason_document(with_notes(view, explain_run(cached.run, reports, view=view), reports))
         content["now"] = None if view.state.is_final else summary_document(context.summaries.of_view(view, reports))
         content["work"] = _work(view)
-        waits = (awaited_value(task) for dag in view.dags.values() for task in dag.tasks if task.wait)
-        content["waits_for"] = [*{wait.name: None for wait in waits if wait and not wait.is_sleep}]
+        content["waits_for"] = [*{wait["name"]: None for wait in content["waits"]}]
+        content["forms"] = _forms(content["waits"])
         content["first_failure"] = _first_failure(view)
         for dag, own in zip(content["dags"], view.dags.values(), strict=True):
             dag["states"] = own.states()
@@ -281,6 +283,19 @@ def run(context: QueryContext, request: QueryRequest) -> Document:
 
     with context.views.open(request.path_params["run"]) as cached:
         return cached.memoize("run", make)
+
+
+def _forms(waits: list[Document]) -> list[Document]:
+    """The waits that get a form. One without an ID can only be answered if it is the oldest with its name."""
+    forms: dict[str, Document] = {}
+    for wait in waits[:_MAX_FORMS]:
+        forms.setdefault(wait["id"] or wait["name"], wait)
+    return [*forms.values()]
+
+
+def waits(context: QueryContext, request: QueryRequest) -> Document:
+    """The waits of a run that need a value."""
+    return listing("waits", map(wait_document, context.client.run(request.path_params["run"]).waits()))
 
 
 def _work(view: "RunView") -> Document:

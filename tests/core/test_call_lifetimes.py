@@ -10,7 +10,7 @@ from meshflow.protocol.keys import attempt_key
 from meshflow.protocol.messages import Signal
 from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import Batch, Noted, State, Stop, Value
-from meshflow.protocol.task_calls import CALL, CallEnds, CallStarted, ReadEnds
+from meshflow.protocol.task_calls import AWAIT_CALLS, CALL, CallEnds, CallStarted, ReadEnds
 from tests.core.builders import ANN, RUN, attempt, finished
 from tests.core.test_task_calls import Calling, call
 
@@ -130,11 +130,11 @@ def read_inbox(run, values, now):
     """Let the owner read the inbox to its end, value by value. Returns the waits that are over."""
     scheduler = run.owner.scheduler
     batches = [Batch(inbox_of(RUN), seq, "", (Noted("", sent=value),), 0.0) for seq, value in enumerate(values)]
-    scheduler.release_awaiting(now, 0.0)
+    scheduler.release_awaiting(now, 0.0, run.owner.calls.blocked_on)
     for answer in [*([batch] for batch in batches), []]:
         scheduler.value_waits.request(now)
         scheduler.value_waits.note_read(answer)
-        scheduler.release_awaiting(now, 0.0)
+        scheduler.release_awaiting(now, 0.0, run.owner.calls.blocked_on)
     return [wait for wait in run.fold.value_waits.values() if wait.is_over]
 
 
@@ -172,13 +172,14 @@ def test_the_wait_that_has_begun_first_gets_the_first_value():
     run = running(call("work"), call("late", "work", wait_name="ok"), call("early", wait_name="ok"))
     read_inbox(run, [], 0.0)
     run.driven.report(finished(run.owner.active.get(CHILD)[0]))
-    run.owner.scheduler.release_awaiting(10_000.0, 0.0)
+    run.owner.scheduler.release_awaiting(10_000.0, 0.0, run.owner.calls.blocked_on)
     assert len(run.fold.value_waits) == 2
     assert read_inbox(run, [SentValue("ok", "1", False)], 10_000.0) == [run.fold.value_waits[CHILD + 2]]
 
 
 def test_a_wait_does_not_time_out_before_the_whole_inbox_was_read():
     run = running(call("wait", wait_name="ok", wait_s=10.0))
+    run.ask(ROOT, ReadEnds(0), AWAIT_CALLS)
     assert read_inbox(run, [], 0.0) == []
     values = [SentValue("other", "0", False), SentValue("ok", "1", False)]
     assert [each.value for each in read_inbox(run, values, 10_000.0)] == values[1:]

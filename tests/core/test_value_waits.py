@@ -4,7 +4,7 @@ import pytest
 
 from meshflow.core.owner.validation import violations
 from meshflow.ids import NodeId
-from meshflow.protocol.inbox import SentValue, inbox_of
+from meshflow.protocol.inbox import SentValue, inbox_of, wait_id
 from meshflow.protocol.messages import RunOpen
 from meshflow.protocol.records import Batch, Noted, State, Stop
 from meshflow.protocol.requests import Append, AskStop, LoadRun, ReadLog
@@ -21,9 +21,9 @@ def waiting(edges: str = "a>b") -> Noding:
     return noding
 
 
-def send(noding: Noding, text: str, at: float = 0.0, name: str = "ok") -> None:
+def send(noding: Noding, text: str, at: float = 0.0, name: str = "ok", to: str = "") -> None:
     seq = len(noding.store.perform([ReadLog(inbox_of(WF))])[0])
-    entry = Noted("", sent=SentValue(name, text, False))
+    entry = Noted("", sent=SentValue(name, text, False, context=to, wait_id=to))
     noding.store.perform([Append(Batch(inbox_of(WF), seq, text, (entry,), WALL_OFFSET_S + at))])
 
 
@@ -60,6 +60,15 @@ def test_a_new_owner_gives_no_value_twice() -> None:
     assert started(noding, 5.0) == []
     send(noding, "2")
     assert started(noding, 8.0) == [("b", "2")]
+
+
+def test_a_value_with_an_id_reaches_only_its_wait_under_any_owner() -> None:
+    noding = restarted(waiting(""))
+    for text, task_number in (("for b", 1), ("for nobody", 2)):
+        send(noding, text, to=wait_id(RUN, task_number))
+    assert started(noding, 3.0) == [("b", "for b")]
+    send(noding, "again", to=wait_id(RUN, 1))
+    assert started(noding, 100.0) == [("b", "for b"), ("a", None)]
 
 
 def test_a_new_owner_keeps_the_deadline() -> None:

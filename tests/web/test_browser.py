@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from meshflow.client.client import Client
+from meshflow.errors import WaitClosed
 from meshflow.machines.pools import PoolCloser, put_pool
 from meshflow.protocol.pools import Failure, JobTemplate, Pace, Phase, Pool, PoolJob
 from meshflow.protocol.records import State
@@ -328,16 +329,26 @@ def test_output_is_followed_and_a_run_is_paused_resumed_and_cancelled(page: Page
 
 
 def test_a_form_and_the_http_client_send_values(page: Page, mesh: RealMesh, address: str) -> None:
-    code = f"import meshflow as m\n@m.workflow\ndef ask():\n    return m.wait_for({EVIL!r}, type=bool), m.wait_for('n')"
+    waits = f"m.wait_for({EVIL!r}, type=bool), m.wait_for('n', about={EVIL!r})"
+    code = f"import meshflow as m\n@m.workflow\ndef ask():\n    return {waits}"
     run = mesh.submit(mesh.write("ask.py", code))
     page.goto(f"#/runs/{run.id}")
     expect(panel(page, "Why")).to_contain_text(f"meshflow send {run.id} n VALUE")
     field = page.get_by_label(f"Value for {EVIL}")
+    expect(page.locator("form pre")).to_have_text(EVIL)
     field.fill("No")
-    field.press("Enter")
+    with page.expect_request("**/send") as request:
+        field.press("Enter")
+    assert request.value.post_data_json["id"]
     expect(field).to_have_count(0)
     with Client(address) as client:
-        client.run(run.id).send("n", {"text": "no"})
+        remote = client.run(run.id)
+        [wait] = remote.waits()
+        assert (wait.id, wait.about) == (run.waits()[0].id, EVIL)
+        for _ in range(2):
+            remote.send("n", {"text": "no"}, id=wait.id, key="once")
+        with pytest.raises(WaitClosed, match="already answered"):
+            remote.send("n", 1, id=wait.id)
     assert run.result(timeout=60) == (False, {"text": "no"})
 
 

@@ -16,6 +16,7 @@ from meshflow.core.owner.call_admission import CallAdmission
 from meshflow.core.owner.loans import Loans
 from meshflow.core.owner.owner_settings import OwnerSettings
 from meshflow.core.owner.scheduler import DagScheduler
+from meshflow.core.owner.task_states import SUSPENDED
 from meshflow.core.run.call_files import with_files
 from meshflow.core.run.call_results import describe_end, size_of
 from meshflow.core.run.task_calls import Call, Caller
@@ -55,6 +56,7 @@ class _Waiter(NamedTuple):
     sender: NodeId
     key: str
     start: int
+    awaited: tuple[str, ...]
 
 
 class CallHandler:
@@ -79,11 +81,18 @@ class CallHandler:
             request = cast(CallRequest, wire.decode(CallRequest, encoded))
             caller = self._fold.calls.callers.get(task) or Caller()
             if signal.action == AWAIT_CALLS and isinstance(request, ReadEnds) and request.start >= len(caller.ended):
-                self.waiters[task] = _Waiter(sender, signal.key, request.start)
+                self.waiters[task] = _Waiter(sender, signal.key, request.start, request.awaited)
             else:
                 self._answer(sender, signal.key, self._perform(request, task, caller))
         except MeshflowError as refusal:
             self._scheduler.log.add(then=[Send(sender, SignalAnswer(signal.key, None, str(refusal)))])
+
+    def blocked_on(self, task: int) -> tuple[str, ...] | None:
+        """The keys of the calls on which a caller is blocked. Empty: they are unknown. None: it is not blocked."""
+        if self._scheduler.states.codes[task] == SUSPENDED:
+            return self._fold.history.suspensions[task].keys
+        waiter = self.waiters.get(task)
+        return waiter.awaited if waiter and waiter.start >= len(self._fold.calls.callers[task].ended) else None
 
     def _perform(self, request: CallRequest, task: int, caller: Caller) -> CallStarted | CallEnds:
         match request:

@@ -640,7 +640,7 @@ class Owner:
                 effects += dag.wake(now)
                 if waits := dag.scheduler.value_waits:
                     self._polled[run] = None
-                    dag.scheduler.release_awaiting(now, self._wall.offset_s)
+                    dag.scheduler.release_awaiting(now, self._wall.offset_s, dag.calls.blocked_on)
                     if request := waits.request(now):
                         effects.append(self._asks.ask(InboxRead(run, dag.log.epoch), request))
                 self.dispatcher.shares.invalidate(run)

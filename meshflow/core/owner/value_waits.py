@@ -5,8 +5,10 @@ Invariants:
 2. The waits for one name get the values of that name in the order in which the waits have begun.
 3. A wait gets a value that was sent before its deadline, however late the owner reads the inbox, and no later value.
 4. A wait in or below an orphaned call (`core/run/task_calls.py`) neither gets a value nor times out.
+5. A value with the ID of a wait goes to that wait or to none. That wait takes no other value that it does not have yet.
 """
 
+import bisect
 import heapq
 import math
 import shlex
@@ -14,10 +16,11 @@ from collections import deque
 from collections.abc import Iterator, Sequence
 
 from meshflow.core.owner.task_states import AWAITING, TaskStates
+from meshflow.core.owner.value_order import BlockedOn, Received, ValueOrder
 from meshflow.core.owner.wait_contexts import WaitContexts
 from meshflow.core.run.dagrun import DagRun
 from meshflow.ids import RunId, workflow_of
-from meshflow.protocol.inbox import ValueWait, inbox_of
+from meshflow.protocol.inbox import ValueWait, inbox_of, wait_id
 from meshflow.protocol.noted_adapter import (
     WaitChanged,
     sent_value,
@@ -38,13 +41,17 @@ class ValueWaits:
         self._waiting: dict[str, list[tuple[float, int]]] = {}
         """For each name, a heap of the beginnings of waits with their tasks."""
         self._deadlines: list[tuple[float, int]] = []
-        self._values: dict[str, deque[Batch]] = {}
+        self._values: dict[str, deque[Received]] = {}
+        """The values without an ID that no wait has got, by name."""
+        self._order = ValueOrder(fold, self._values)
         self._changed: dict[str, None] = {}
         """The names with new waits or values."""
         self._used = {wait.seq: None for wait in fold.value_waits.values()}
         self._contexts = WaitContexts(fold)
-        self._repeated: dict[str, Batch] = {}
-        """The values that a retry has brought along, by their contexts. They come first in the inbox."""
+        self._tasks_by_id: dict[str, int] = {}
+        self._addressed: dict[str, Received] = {}
+        """The values for one wait, by its ID. Those that a retry has brought along come first in the inbox, and are
+        here by their contexts."""
         self._unchecked: list[int] = []
         """The waits that were not looked up among these."""
         self._orphans: dict[int, None] = {}
@@ -64,11 +71,12 @@ class ValueWaits:
         return held
 
     def is_holding(self, task: int) -> bool:
-        """Whether a value would release the task."""
+        """Whether a value or its deadline would release the task."""
         waiting = self._waiting.get(self._fold.tasks.shapes[task].wait_name, ())
-        return task in self._new or task in self._orphans or any(task == each for _, each in waiting)
+        is_aside = task in self._new or task in self._orphans or task in self._order.assigned
+        return is_aside or any(task == each for _, each in (*waiting, *self._deadlines))
 
-    def entries(self, now: float, wall_offset_s: float) -> Iterator[WaitChanged]:
+    def entries(self, now: float, wall_offset_s: float, blocked_on: BlockedOn) -> Iterator[WaitChanged]:
         """The beginnings and ends of waits. The caller must record each entry before it takes the next one."""
         self._wall_offset_s = wall_offset_s
         if self._calls_revision != self._fold.calls.revision:
@@ -77,28 +85,45 @@ class ValueWaits:
             self._new |= dict.fromkeys(filter(self._take_turn, orphans))
         new, self._new = self._new, {}
         for task in self._states.select(new, AWAITING):
-            if task not in self._fold.value_waits:
+            wait = self._fold.value_waits.get(task)
+            if wait is None or not (wait.id or wait.is_sleep):  # Version 0.4.0 has logged neither.
                 yield self._beginning(task, now + wall_offset_s)
             self._enqueue(task, self._fold.value_waits[task])
-        if self._values or self._read_at > -math.inf:
-            yield from self._repeat_values()
-        while self._changed:
-            name, _ = self._changed.popitem()
-            waiting, values = self._waiting.get(name), self._values.get(name)
-            while waiting and values:
-                if self._take_turn(task := heapq.heappop(waiting)[1]):
-                    until = self._fold.value_waits[task].until
-                    is_late = until is not None and until < min(values[0].at, now + wall_offset_s)
-                    yield self._end(task, None if is_late else values.popleft())
+            self._order.note_wait(task, now)
+        for received in self._order.withdraw(self._take_turn):
+            self._add_value(received)
+        for task, received in self._pairs(now + wall_offset_s):
+            if not self._order.hold(task, received):
+                yield self._end(task, received)
+        for task, received in self._order.release(now, blocked_on):
+            yield self._end(task, received)
         while self._deadlines and (not self._is_waiting(self._deadlines[0][1]) or self._timeout_at() <= self._read_at):
-            if self._take_turn(task := heapq.heappop(self._deadlines)[1]):
+            if self._needs_value(task := heapq.heappop(self._deadlines)[1]):
                 yield self._end(task, None)
 
-    def _repeat_values(self) -> Iterator[WaitChanged]:
-        tasks, self._unchecked = self._unchecked, []
-        for task in filter(self._is_waiting, tasks):
-            if (batch := self._repeated.pop(self._fold.value_waits[task].context, None)) is not None:
-                yield self._end(task, batch)
+    def _pairs(self, wall_at: float) -> Iterator[tuple[int, Received]]:
+        """The waits for which there is a value now."""
+        if self._next_seq or self._read_at > -math.inf:
+            tasks = self._unchecked
+            self._unchecked = []
+            for task in filter(self._needs_value, tasks):
+                wait = self._fold.value_waits[task]
+                if received := self._addressed.pop(wait.id, None) or self._addressed.pop(wait.context, None):
+                    yield task, received
+        while self._changed:
+            name, _ = self._changed.popitem()
+            waiting = self._waiting.get(name)
+            values = self._values.get(name)
+            while waiting and values:
+                _, task = heapq.heappop(waiting)
+                until = self._fold.value_waits[task].until
+                if self._needs_value(task) and (until is None or min(values[0].sent_at, wall_at) <= until):
+                    yield task, values.popleft()
+            if not values:
+                self._values.pop(name, None)
+
+    def _needs_value(self, task: int) -> bool:
+        return task not in self._order.assigned and self._take_turn(task)
 
     def _take_turn(self, task: int) -> bool:
         """Whether the wait may end now. An orphaned wait is put aside, unless it cleans up after an ended caller."""
@@ -117,24 +142,28 @@ class ValueWaits:
 
     def _beginning(self, task: int, wall_at: float) -> WaitChanged:
         shape = self._fold.tasks.shapes[task]
-        command = f"meshflow send {workflow_of(self._run)} {shlex.quote(shape.wait_name)} VALUE"
         until = None if shape.wait_s is None else wall_at + shape.wait_s
+        wait = self._fold.value_waits.get(task)
+        if wait is None:
+            context = "" if shape.is_sleep else self._contexts.of(task)
+            wait = ValueWait(shape.wait_name, wall_at, until, "", context=context)
         if shape.is_sleep:
-            return WaitChanged(task, ValueWait(shape.wait_name, wall_at, until, "", is_sleep=True))
-        wait = ValueWait(shape.wait_name, wall_at, until, command, context=self._contexts.of(task))
-        return WaitChanged(task, wait)
+            return WaitChanged(task, replace(wait, command="", is_sleep=True))
+        own_id = wait_id(self._run, task)
+        command = f"meshflow send {workflow_of(self._run)} {shlex.quote(shape.wait_name)} VALUE --id {own_id}"
+        return WaitChanged(task, replace(wait, command=command, id=own_id, about=shape.wait_about))
 
     def _enqueue(self, task: int, wait: ValueWait) -> None:
         heapq.heappush(self._waiting.setdefault(wait.name, []), (wait.since, task))
         self._unchecked.append(task)
+        self._tasks_by_id[wait.id] = task
         if wait.until is not None:
             heapq.heappush(self._deadlines, (wait.until, task))
         self._changed[wait.name], self.wants_read = None, True
 
-    def _end(self, task: int, batch: Batch | None) -> WaitChanged:
-        seq, value = (-1, None) if batch is None else (batch.seq, sent_value(batch))
-        wait = replace(self._fold.value_waits[task], is_over=True, value=value, seq=seq)
-        return WaitChanged(task, wait)
+    def _end(self, task: int, received: Received | None) -> WaitChanged:
+        wait = replace(self._fold.value_waits[task], is_over=True)
+        return WaitChanged(task, replace(wait, value=received.value, seq=received.seq) if received else wait)
 
     def _timeout_at(self) -> float:
         return self._deadlines[0][0] - self._wall_offset_s if self._deadlines else math.inf
@@ -157,14 +186,20 @@ class ValueWaits:
             self._next_seq, self.wants_read = batch.seq + 1, True
             if batch.seq in self._used or (value := sent_value(batch)) is None:
                 continue
-            if value.context:
-                self._repeated[value.context] = batch
-            else:
-                self._values.setdefault(value.name, deque()).append(batch)
-                self._changed[value.name] = None
+            self._add_value(Received(batch.seq, batch.at, value))
+
+    def _add_value(self, received: Received) -> None:
+        value = received.value
+        if value.context:
+            self._addressed[value.context] = received
+            if value.context in self._tasks_by_id:
+                self._unchecked.append(self._tasks_by_id[value.context])
+        else:
+            bisect.insort(self._values.setdefault(value.name, deque()), received)
+            self._changed[value.name] = None
 
     def deadline(self) -> float:
         """When `entries` and `request` are next due without any input."""
         if self._new or (self._orphans and self._calls_revision != self._fold.calls.revision):
             return 0.0
-        return self._timeout_at() if self._reading_since is None else math.inf
+        return min(self._order.due_at, self._timeout_at() if self._reading_since is None else math.inf)

@@ -46,17 +46,23 @@ def unused_values(inbox: Sequence[Batch], dags: Collection[OldDag]) -> tuple[lis
     """The values that no task has got and that the new run gets, and a sentence for each name of the dropped ones."""
     tasks = [task for dag in dags for task in dag.history.table.tasks] if inbox else []
     used = {task.wait.seq: None for task in tasks if task.wait and task.state in (State.COMPLETED, State.FAILED)}
-    unused = [batch for batch, value in with_values(inbox) if batch.seq not in used and not value.context]
-    if not unused or all(_first_discarded(dag) == math.inf for dag in dags):
-        return unused, []
-    names = {value.name: None for _, value in with_values(unused)}
-    return [], [f"The unused value for {name!r} is dropped, because results change; send it again." for name in names]
+    unused = [(batch, value) for batch, value in with_values(inbox) if batch.seq not in used]
+    addressed = {value.name: None for _, value in unused if value.wait_id}
+    notes = [
+        f"The unused value for {name!r} is dropped, because its wait has closed; send it again." for name in addressed
+    ]
+    named = [batch for batch, value in unused if not value.context]
+    if not named or all(_first_discarded(dag) == math.inf for dag in dags):
+        return named, notes
+    names = {value.name: None for _, value in with_values(named)}
+    notes += [f"The unused value for {name!r} is dropped, because results change; send it again." for name in names]
+    return [], notes
 
 
 def repeated_values(inbox: Sequence[Batch], dags: Collection[OldDag]) -> list[Batch]:
     """The values that called waits have got in this run or before, with their contexts. A context lacks the results of
     the dag's own tasks, so there are no values if one of these is made again."""
-    contexts = {value.context: batch.seq for batch, value in with_values(inbox)}
+    contexts = {value.context: batch.seq for batch, value in with_values(inbox) if not value.wait_id}
     for dag in dags if inbox else ():
         callers = {task.caller: None for task in dag.history.table.tasks}
         parents = {edge.parent: None for edge in dag.old_spec.edges}
@@ -67,7 +73,7 @@ def repeated_values(inbox: Sequence[Batch], dags: Collection[OldDag]) -> list[Ba
             if task.wait and task.wait.seq >= 0 and task.state is State.COMPLETED:
                 contexts[task.wait.context] = task.wait.seq
     return [
-        replace(inbox[seq], entries=(as_noted(replace(value, context=context)),))
+        replace(inbox[seq], entries=(as_noted(replace(value, context=context, wait_id="", key="")),))
         for context, seq in contexts.items()
         if context and (value := sent_value(inbox[seq]))
     ]

@@ -36,7 +36,7 @@ HARMLESS_OPTIONS: tuple[tuple[tuple[str, ...], str], ...] = (
     (("fingerprint", "store_keys", "has_free_name", "has_cache", "is_wired"), "they do not change the job"),
     (("follows", "needs_code", "row_count", "is_eager", "splits_without_results"), "they only concern the split"),
     (("is_remover", "makes_only_files", "wait_s", "wait_type", "may_lend"), "they come with an excluding option"),
-    (("is_sleep",), "they describe a wait"),
+    (("is_sleep", "wait_about"), "they describe a wait"),
 )
 """The other fields, and the reason why they exclude no task."""
 

@@ -356,6 +356,10 @@ class TaskTable(Struct, frozen=False, kw_only=True):
         match read_noted(entry):
             case WaitChanged(task=task, wait=wait):
                 self.tasks[task].wait = replace(wait, value=wait.value and replace(wait.value, text=""))
+                above = self.tasks[task]
+                while not above.label and above.caller is not None:
+                    above = self.tasks[above.caller]
+                self.tasks[task].label = above.label  # It tells the waits of a map apart.
             case NodeUnobserved():
                 self.has_unobserved_node = True
             case Note(detail=detail):

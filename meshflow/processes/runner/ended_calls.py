@@ -13,6 +13,12 @@ from meshflow.protocol.earlier_calls import EarlierCalls
 from meshflow.protocol.inbox import ValueWait
 from meshflow.protocol.task_calls import AWAIT_CALLS, CALL, CallEnd, CallEnds, ReadEnds
 
+_MAX_NAMED_KEYS = 32
+
+
+def _has_other_threads() -> bool:
+    return sum(not thread.name.startswith("meshflow-") for thread in threading.enumerate()) > 1
+
 
 class EndedCalls:
     """Any thread may use it. `read` sends a request with an action. The ends of earlier attempts are read at once.
@@ -68,9 +74,10 @@ class EndedCalls:
                 if key in self.by_key:
                     return self.by_key[key]
                 self.awaited = [key] if key else keys
-            self.await_more(count)
+            is_known = len(keys) <= _MAX_NAMED_KEYS and not _has_other_threads()
+            self.await_more(count, tuple([key] if key else keys) if is_known else ())
 
-    def await_more(self, count: int) -> None:
+    def await_more(self, count: int, awaited: tuple[str, ...] = ()) -> None:
         """Wait until more than `count` ends are known. One thread asks the owner for all."""
         with self._changed:
             self._changed.wait_for(lambda: self.count > count or not self._is_reading)
@@ -78,7 +85,7 @@ class EndedCalls:
                 return
             self._is_reading = True
         try:
-            self._add(self._read(AWAIT_CALLS, ReadEnds(count)))
+            self._add(self._read(AWAIT_CALLS, ReadEnds(count, awaited)))
         finally:
             with self._changed:
                 self._is_reading = False

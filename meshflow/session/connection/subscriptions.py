@@ -225,6 +225,13 @@ class RunSubscription(Subscription):
         ignored."""
         return super().is_done or (self._is_last_read and not self.is_reading and not self.problem)
 
+    def refresh(self) -> None:
+        """Bring `view` up to date with the store, however recently it was read."""
+        for reader in self._readers.values():
+            if isinstance(reader, Follower):
+                reader.refresh()
+        self.catch_up()
+
     def bars(self) -> list[Line]:
         """The current progress bars of its tasks."""
         return [line for each in self._readers.values() if isinstance(each, Follower) for line in each.bars()]

@@ -47,6 +47,7 @@ if TYPE_CHECKING:
     from meshflow.models.datastore import DataStoreDocument
     from meshflow.session.runs.results import Prefetched, RunFile
     from meshflow.session.runs.session import Session
+    from meshflow.views.open_waits import OpenWait
     from meshflow.views.rows import Row
 
 _LOG = logging.getLogger(__name__)
@@ -450,21 +451,33 @@ class RunHandle:
         """Let a paused run continue. Returns False if the run has already ended."""
         return self._pause(None)
 
-    def send(self, name: str, value: Any, *, force: bool = False) -> None:
-        """Send a value to the next `wait_for(name)` of the run. The store has the value when this returns, and keeps it
-        until a task waits for it. The value consists of the types of JSON.
+    def waits(self) -> "list[OpenWait]":
+        """The waits of the run that need a value now."""
+        from meshflow.session.runs.sending import read_inbox
+        from meshflow.views.open_waits import open_waits
+
+        return open_waits(self.view(), read_inbox(self), time.time())
+
+    def send(
+        self, name: str, value: Any, *, id: str | None = None, key: str | None = None, force: bool = False
+    ) -> None:
+        """Send a value, which consists of the types of JSON, to a `wait_for(name)`. The store has it when this returns.
+
+        Only the wait with this `id` (see `waits`) can get the value. Without an `id`, the next wait gets it, even one
+        that begins later. Sending a value again with the same `key` has no effect.
 
         Raises:
-            UsageError: the run has ended, or the value is too large or has a wrong type.
-            NotFound: the name looks like a misspelling of another one, unless `force`.
+            WaitClosed: the wait with this `id` is answered, has timed out, or was cancelled.
+            UsageError: the run has ended, the value is too large or has a wrong type, or another value has the `key`.
+            NotFound: there is no such `id`, or the name looks like a misspelling of another one, unless `force`.
         """
-        if warning := self._send(name, value, force):
+        if warning := self._send(name, value, id, key, force):
             _LOG.warning("run %s: %s", self.id, warning)
 
-    def _send(self, name: str, value: object, force: bool) -> str:
+    def _send(self, name: str, value: object, id: str | None, key: str | None, force: bool) -> str:
         from meshflow.session.runs.sending import send_value
 
-        return send_value(self, name, value, force=force).warning
+        return send_value(self, name, value, id=id, key=key, force=force).warning
 
     def retry(self, arguments: Mapping[str, Any] | None = None, **options: Unpack[RetryOptions]) -> "RunHandle":
         """Run the tasks again that did not complete or have changed, and all tasks that depend on them. Returns the new

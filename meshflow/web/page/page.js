@@ -134,7 +134,7 @@ const capital = word => word[0].toUpperCase() + word.slice(1);
 const state = word => h("span", { class: `state ${word}` }, word);
 const stateOf = run => state(run.now?.state || run.state);
 const titled = (name, label) => label ? `${name} ${label}` : name;
-const labelled = label => label ? h("span", { class: "label" }, " ", label) : null;
+const labelled = label => label ? span("label", " ", label) : null;
 function timeLeft(run) {
   if (!run.now?.likely_end_at) return "";
   const left = Math.max(1, (Date.parse(run.now.likely_end_at) - now()) / 1000), [unit, length] = [["days", 86400], ["h", 3600], ["min", 60]].find(each => left >= 2 * each[1]) || ["s", 1];
@@ -156,7 +156,8 @@ const announce = text => { const line = document.getElementById("announcement");
 const soft = (...text) => h("p", { class: "soft" }, text);
 const [p, h1, h2, div, li, tr] = ["p", "h1", "h2", "div", "li", "tr"].map(tag => (...content) => h(tag, {}, content));
 const block = (kind, ...content) => h("div", { class: kind }, content);
-const muted = (...text) => h("span", { class: "soft" }, text);
+const span = (kind, ...content) => h("span", { class: kind }, content);
+const muted = (...text) => span("soft", text);
 const strip = (...content) => block("bar", content);
 const errorLine = () => h("p", { class: "problem", role: "alert" });
 const button = (text, onclick, more) => h("button", { type: "button", onclick, ...more }, text);
@@ -198,7 +199,7 @@ function coloured(text) {
   });
 }
 
-const downloads = (items = []) => items.length ? h("span", { class: "downloads" }, items.map(each => h("a", { href: each.url, download: each.name, title: `Download ${each.name}`, "aria-label": `Download ${each.name}` }, each.format)),
+const downloads = (items = []) => items.length ? span("downloads", items.map(each => h("a", { href: each.url, download: each.name, title: `Download ${each.name}`, "aria-label": `Download ${each.name}` }, each.format)),
   items.filter(each => each.warning).map(each => muted(each.warning))) : null;
 
 function why(reason) {
@@ -244,7 +245,7 @@ const places = {
     newest = items[0]?.created_at;
     const among = (key, read) => choice(query, key, [["", `all ${key}s`], ...[...new Set([...runs.items.map(read), query.get(key)])].filter(Boolean).sort().map(name => [name, name])]);
     return [
-      strip(h1("Runs"), h("span", { class: "soft grow" }, link("/nodes", `${counted(up.length, "node")} up`), `, ${busy} of ${slots} slots busy, `, link("/runs?state=running,queued", `${counted(mesh.open_runs, "run")} open`)),
+      strip(h1("Runs"), span("soft grow", link("/nodes", `${counted(up.length, "node")} up`), `, ${busy} of ${slots} slots busy, `, link("/runs?state=running,queued", `${counted(mesh.open_runs, "run")} open`)),
         fresh ? button(`${fresh} new`, () => { newest = null; refresh(); }) : null, h("a", { href: "#/submit", class: "button main", "data-key": "submit" }, "Submit a workflow")),
       warningsOf(mesh),
       mesh.calls.items.length ? h("ul", { class: "sheet calls", "data-key": "calls", "aria-label": "Calls of programs" }, mesh.calls.items.map(each => li("Calls of ", link("/nodes", each.function), `: ${callsOf(each)}`))) : null,
@@ -269,13 +270,13 @@ const places = {
     const hold = run.paused_at ? "resume" : "pause";
     return [
       strip(h1(run.name), h("span", { id: "state" }, stateOf(run)),
-        h("span", { class: "soft grow" }, link(here({ show: "tasks", state: "", q: "", offset: "" }), `${run.work.done}/${run.work.total} tasks`), run.work.text && ` (${run.work.text})`, run.started_at ? [", ", lasted(run.started_at, run.ended_at), ", started ", when(run.started_at)] : [", submitted ", when(run.created_at)], timeLeft(run) && `, ${timeLeft(run)}`),
-        kept ? null : h("span", { class: "actions" }, run.ended_at ? act("retry", () => retry(run)) : [act(hold, () => atOnce(`runs/${run.id}/${hold}`)), act("stop", () => end(run, "stop")), act("cancel", () => end(run, "cancel"))],
+        span("soft grow", link(here({ show: "tasks", state: "", q: "", offset: "" }), `${run.work.done}/${run.work.total} tasks`), run.work.text && ` (${run.work.text})`, run.started_at ? [", ", lasted(run.started_at, run.ended_at), ", started ", when(run.started_at)] : [", submitted ", when(run.created_at)], timeLeft(run) && `, ${timeLeft(run)}`),
+        kept ? null : span("actions", run.ended_at ? act("retry", () => retry(run)) : [act(hold, () => atOnce(`runs/${run.id}/${hold}`)), act("stop", () => end(run, "stop")), act("cancel", () => end(run, "cancel"))],
           h("a", { class: "button", href: `${api}/runs/${run.id}/report`, download: true, title: `meshflow report ${short(run)}` }, "Report"))),
       h("div", { class: "split", "data-key": run.id },
         block("sheet", h("nav", { class: "tabs", "aria-label": "Views of the run" }, Object.keys(views).map(name => h("a", { href: `#${here({ show: name === "overview" ? "" : name, file: "", line: "" })}`, "aria-current": name === shown && "page" }, name === "document" ? "Data store" : capital(name)))),
           h("div", { "data-key": shown }, left)),
-        h("div", { class: "side", "data-key": `${dag}/${task}` }, !kept && run.waits_for.map(name => sendForm(run, name)), right)),
+        h("div", { class: "side", "data-key": `${dag}/${task}` }, !kept && run.forms.map(wait => sendForm(run, wait)), right)),
     ];
   },
 
@@ -286,15 +287,15 @@ const places = {
       strip(h1("Nodes")),
       warningsOf(mesh),
       block("cards", mesh.nodes.items.map(node => h("section", { class: "sheet", "data-key": node.id },
-        strip(h("b", {}, node.name), state(node.state), h("span", { class: "grow" }), node.state === "alive" ? button("Drain", () => drain(node)) : null),
+        strip(h("b", {}, node.name), state(node.state), span("grow"), node.state === "alive" ? button("Drain", () => drain(node)) : null),
         block("slots", [...Array(node.running ? Math.max(node.slots, node.running.length) : 0)].map((_, slot) => {
           const busy = node.running[slot];
-          if (!busy) return slot < node.busy_slots ? h("span", { class: "slot busy", title: "A task has several cpus" }, "in use") : h("span", { class: "slot" }, "free");
+          if (!busy) return slot < node.busy_slots ? h("span", { class: "slot busy", title: "A task has several cpus" }, "in use") : span("slot", "free");
           const [, id, dag] = busy.run.match(/^([^/]*)\/?(.*)$/s), name = busy.is_call ? `calls of ${busy.task}` : titled(busy.task, busy.label);
           return h(busy.is_call ? "span" : "a", { class: "slot busy", href: !busy.is_call && `#/runs/${[id, dag, busy.task].map(part).join("/")}`, title: `${name}, for ${took(busy.running_s)}` }, name);
         })),
-        fields([["Queues", node.queues.join(", ")], ["Host", node.host], ...Object.entries(node.resources).map(drawResource), node.time_left_s && ["Ends in", took(node.time_left_s)], ...node.running ? [["Version", node.version], ["Up", took(node.uptime_s)], ["Tasks done", node.done_count]] : [], node.store_error && ["Store", h("span", { class: "problem" }, node.store_error)]])))),
-      mesh.pools.map(pool => [h2("Pool ", h("span", { class: "name" }, pool.id)),
+        fields([["Queues", node.queues.join(", ")], ["Host", node.host], ...Object.entries(node.resources).map(drawResource), node.time_left_s && ["Ends in", took(node.time_left_s)], ...node.running ? [["Version", node.version], ["Up", took(node.uptime_s)], ["Tasks done", node.done_count]] : [], node.store_error && ["Store", span("problem", node.store_error)]])))),
+      mesh.pools.map(pool => [h2("Pool ", span("name", pool.id)),
         soft(`${capital(pool.state)}: ${pool.jobs.length} of at most ${counted(pool.max_jobs, "job")} of ${took(pool.time_s)}, for the ${pool.queues.length > 1 ? "queues" : "queue"} ${pool.queues.join(", ")}, submitted on ${pool.host}`),
         pool.jobs.length ? h("div", { class: "sheet flat", "data-key": `pool/${pool.id}` }, table(["Job", "State", "Id", "Reason"], pool.jobs.map(job => h("tr", { "data-key": job.name },
           td("", job.name), td("", job.state), td("", job.id), td("", job.reason))))) : null]),
@@ -303,7 +304,7 @@ const places = {
           td("", each.host), td(each.state === "silent" ? "problem" : "", each.state), td("", each.has_vote ? "yes" : "no"), td("mono", each.address)))))],
       h2("Queues"),
       block("sheet flat", table(["Queue", "Served by", "Waiting.number", "What waits"], queues.items.map(queue => h("tr", { "data-key": queue.id }, td("", queue.id),
-        td("", [...queue.nodes, ...queue.pools.map(name => `pool ${name}`)].join(", ") || [h("span", { class: "problem" }, "no node "), command(`meshflow node --queues ${quoted(queue.id)}`)]), td("number", queue.waiting),
+        td("", [...queue.nodes, ...queue.pools.map(name => `pool ${name}`)].join(", ") || [span("problem", "no node "), command(`meshflow node --queues ${quoted(queue.id)}`)]), td("number", queue.waiting),
         td("", queue.runs.map(run => div(link(`/runs/${run.id}?show=tasks&state=queued`, run.name), muted(` ${run.count} waiting, for ${lasted(run.since)}`))),
           queue.calls.map(each => div(`calls of ${each.function}`, muted(` ${callsOf(each)}`)))))))),
     ];
@@ -384,7 +385,7 @@ const views = {
     if (query.get("state")) states[query.get("state")] = 0;
     for (const dag of run.dags) for (const [word, count] of Object.entries(dag.states)) states[word] = (states[word] || 0) + count;
     return [
-      strip(searchBox(query, "Search tasks"), choice(query, "state", [["", "all states"], ...Object.keys(states).sort().map(word => [word, `${word} (${states[word]})`])]), h("span", { class: "grow" }),
+      strip(searchBox(query, "Search tasks"), choice(query, "state", [["", "all states"], ...Object.keys(states).sort().map(word => [word, `${word} (${states[word]})`])]), span("grow"),
         muted(found.total > found.items.length ? `${offset + 1} to ${last} of ` : "", found.total <= found.items.length ? counted(found.total - mapped, "task") : counted(found.total, found.mapped || mapped ? "row" : "task")),
         offset ? link(here({ offset: Math.max(0, offset - PAGE) }), "Previous") : null, last < found.total && !kept ? link(here({ offset: last }), "Next") : null),
       table(["State", "Task", "Attempts.number", "Node.wide", "Took.number wide", "Reason.wide"], found.items.map(task => make(row(ofTask(run, task.dag, task.name), task.id,
@@ -545,7 +546,7 @@ function printed(lines, isAll) {
   if (!lines.items.length) return soft("Nothing was printed.");
   const first = lines.total - lines.items.length;
   return [h("pre", { class: "lines follows", tabindex: 0, "aria-label": "Output" }, lines.items.map((line, place) => h("div", { class: line.stream, "data-key": `line ${first + place}`, title: moment.format(new Date(line.at)) },
-    h("span", { class: "from" }, isAll ? `${line.task} | ` : lines.items[0].attempt === lines.items.at(-1).attempt ? "" : `attempt ${line.attempt} | `), coloured(line.text), line.text ? null : " "))),
+    span("from", isAll ? `${line.task} | ` : lines.items[0].attempt === lines.items.at(-1).attempt ? "" : `attempt ${line.attempt} | `), coloured(line.text), line.text ? null : " "))),
   first ? soft(`the last ${lines.items.length} of ${counted(lines.total, "line")}`) : null];
 }
 
@@ -574,9 +575,9 @@ async function runPanel(run) {
       count > 1 ? p(link(here({ show: "tasks", state: "failed", q: "", offset: "" }), `All ${count} failed tasks`)) : null, runCommand("explain", run)),
     failed ? sheet("First failure", h("h3", {}, link(ofTask(run, failed.dag, failed.name), run.dags.length > 1 ? `${failed.dag}/` : "", failed.name), labelled(failed.label), labelled(failed.node && `on ${failed.node}`)),
       debugging(run, failed.dag, failed.name), failure(failed)) : null,
-    Object.keys(run.arguments).length ? sheet("Arguments", fields(Object.entries(run.arguments).map(([name, value]) => [name, h("span", { class: "mono" }, asText(value))]))) : null,
+    Object.keys(run.arguments).length ? sheet("Arguments", fields(Object.entries(run.arguments).map(([name, value]) => [name, span("mono", asText(value))]))) : null,
     output(run, lines, ""),
-    sheet("Run", fields([["Id", h("span", { class: "mono" }, run.id)], run.retry_of && ["Retry of", [kept ? run.retry_of : link(`/runs/${run.retry_of}`, run.retry_of.slice(0, 8)), `, ${counted(run.counts.reused, "result")} kept`]], ...[["User", run.user], ["Stopped by", run.stopped_by], ["Paused by", run.paused_by], ["Driven by", run.owner]].filter(pair => pair[1]), run.ended_at && ["Ended", when(run.ended_at)]])),
+    sheet("Run", fields([["Id", span("mono", run.id)], run.retry_of && ["Retry of", [kept ? run.retry_of : link(`/runs/${run.retry_of}`, run.retry_of.slice(0, 8)), `, ${counted(run.counts.reused, "result")} kept`]], ...[["User", run.user], ["Stopped by", run.stopped_by], ["Paused by", run.paused_by], ["Driven by", run.owner]].filter(pair => pair[1]), run.ended_at && ["Ended", when(run.ended_at)]])),
   ];
 }
 
@@ -611,11 +612,11 @@ function confirmed(title, content, action, text) {
 
 const atOnce = (path, body = {}) => ask(path, body).then(refresh, error => confirmed("That did not work", p(error.message)));
 
-const sendForm = (run, name) => h("form", { class: "sheet", "data-key": name, onsubmit(event) {
+const sendForm = (run, { id, name, label, about }) => h("form", { class: "sheet", "data-key": id ?? name, onsubmit(event) {
   event.preventDefault();
-  atOnce(`runs/${run.id}/send`, { name, text: this.text.value });
+  atOnce(`runs/${run.id}/send`, { name, id, text: this.text.value });
   this.reset();
-} }, h("label", {}, p(`Value for ${name}`), h("input", { name: "text", required: true, placeholder: "yes, no, a number, JSON or text" })), p(h("button", { class: "main" }, "Send")));
+} }, h("label", {}, p(`Value for ${name} `, muted(label)), about && h("pre", {}, about), h("input", { name: "text", required: true, placeholder: "yes, no, a number, JSON or text" })), p(h("button", { class: "main" }, "Send"), " ", muted(id)));
 
 function end(run, verb) {
   const says = verb === "stop" ? "Nothing new starts, and running tasks come to their end." : "Running tasks are killed.";

@@ -1,0 +1,140 @@
+"""Lets a caller see its values in the order in which they were sent, also across names.
+
+A caller sees its calls end in the order of the log. So this module decides when a wait that has a value may end.
+
+Invariants:
+1. The waits of one caller get their values one at a time, the earliest value first.
+2. A value overtakes an earlier one, for which no wait has begun, only when its caller is blocked on it. The owner
+   cannot tell that of a caller with coroutines or threads, and gives such a caller some time to begin the other wait.
+"""
+
+import heapq
+import math
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import NamedTuple
+
+from meshflow.core.run.dagrun import DagRun
+from meshflow.protocol.inbox import SentValue
+from meshflow.protocol.structs import Struct, field
+
+_OWN_WORK_S = 5.0
+"""The time that a caller gets between two waits, if it seems to be idle."""
+
+_CALLED_WORK_S = 60.0
+"""The same while it is known to work on a value. The limit lets a later value stop work that does not end by itself."""
+
+BlockedOn = Callable[[int], Sequence[str] | None]
+"""The keys of the calls on which a caller is blocked. Empty: they are unknown. None: it is not blocked."""
+
+
+class Received(NamedTuple):
+    """A value in the inbox."""
+
+    seq: int
+    sent_at: float
+    value: SentValue
+
+
+class _Receiver(Struct, frozen=False):
+    last_waits: dict[str, int] = field(default_factory=dict)
+    """For each name, the last task that has waited for it."""
+    active_at: float = -math.inf
+    is_stalled: bool = False
+    passing: int | None = None
+    """The task that has got the last value. Its job may not have ended."""
+
+
+class ValueOrder:
+    """`unassigned` has the values that no wait has got, by name; none of its sequences is empty."""
+
+    def __init__(self, fold: DagRun, unassigned: Mapping[str, Sequence[Received]]) -> None:
+        self.assigned: dict[int, Received] = {}
+        """The value of each wait that is held here."""
+        self.due_at = math.inf
+        self._fold = fold
+        self._unassigned = unassigned
+        self._receivers: dict[int, _Receiver] = {}
+        self._queues: dict[int, list[tuple[int, int]]] = {}
+        """For each caller, a heap of positions in the inbox with their tasks."""
+        for task, wait in fold.value_waits.items():
+            receiver = self.note_wait(task, -math.inf)
+            if receiver and wait.value and not fold.states[task].is_final:
+                receiver.passing = task
+
+    def _caller_of(self, task: int) -> int | None:
+        call = self._fold.calls.of_task.get(task)
+        return call.caller if call and len(call.tasks) == 1 and self._fold.tasks.shapes[task].takes_value else None
+
+    def note_wait(self, task: int, now: float) -> _Receiver | None:
+        """A wait has begun, or its caller has found it again."""
+        caller = self._caller_of(task)
+        if caller is None:
+            return None
+        receiver = self._receivers.setdefault(caller, _Receiver())
+        receiver.last_waits[self._fold.value_waits[task].name] = task
+        receiver.active_at = now
+        return receiver
+
+    def hold(self, task: int, received: Received) -> bool:
+        """Keep the value of a wait until `release`. Returns False if no task has called the wait directly."""
+        caller = self._caller_of(task)
+        if caller is not None:
+            self.assigned[task] = received
+            heapq.heappush(self._queues.setdefault(caller, []), (received.seq, task))
+        return caller is not None
+
+    def withdraw(self, may_end: Callable[[int], bool]) -> list[Received]:
+        """Take back the values of cancelled and orphaned waits. Of a queue that moves, only the head is checked."""
+        values = []
+        for caller, queue in self._queues.items():
+            if self._receivers[caller].is_stalled or (queue and not may_end(queue[0][1])):
+                values += [self.assigned.pop(task) for _, task in queue if not may_end(task)]
+                queue[:] = sorted(each for each in queue if each[1] in self.assigned)
+        return values
+
+    def release(self, now: float, blocked_on: BlockedOn) -> Iterator[tuple[int, Received]]:
+        """The waits that end now, with their values. Call `withdraw` first."""
+        self.due_at = math.inf
+        self._queues = {caller: queue for caller, queue in self._queues.items() if queue}
+        for caller, queue in self._queues.items():
+            receiver = self._receivers[caller]
+            if receiver.passing is not None and not self._fold.states[receiver.passing].is_final:
+                continue
+            keys = blocked_on(caller)
+            for _, task in queue:  # A value that is due takes the earlier ones along.
+                due_at = receiver.active_at + self._delay_s(caller, task, keys)
+                if due_at <= now:
+                    receiver.passing = heapq.heappop(queue)[1]
+                    receiver.active_at = now
+                    receiver.is_stalled = False
+                    yield receiver.passing, self.assigned.pop(receiver.passing)
+                    break
+                self.due_at = min(self.due_at, due_at)
+            else:
+                if not receiver.is_stalled:
+                    self.due_at = now  # `withdraw` must check the whole queue.
+                receiver.is_stalled = True
+
+    def _delay_s(self, caller: int, task: int, keys: Sequence[str] | None) -> float:
+        """How long a value is held after the last wait of its caller has begun or ended."""
+        fold = self._fold
+        if fold.states[caller].is_final or fold.consumer_count(task) or fold.calls.of_task[task].key in (keys or ()):
+            return 0.0
+        seq, _, value = self.assigned[task]
+        last_waits = self._receivers[caller].last_waits
+        open_calls = fold.calls.callers[caller].open
+        if not any(values[0].seq < seq for values in self._unassigned.values()):
+            if value.wait_id or len(last_waits) == 1:
+                return 0.0
+            # A caller that works on another value may be about to cancel this wait, and the value would be lost.
+            is_idle = keys is not None and all(
+                key in open_calls and fold.tasks.shapes[open_calls[key].result].takes_value for key in keys
+            )
+            return 0.0 if is_idle else _CALLED_WORK_S
+        if keys is None or keys:
+            return math.inf
+        is_expected = any(values[0].seq < seq and name in last_waits for name, values in self._unassigned.items())
+        is_working = next(reversed(open_calls.values())).result > max(last_waits.values())
+        if is_expected and is_working:
+            return _CALLED_WORK_S
+        return _OWN_WORK_S if is_expected or is_working else 0.0
