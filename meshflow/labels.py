@@ -74,6 +74,11 @@ def arguments_label(arguments: Sequence[object], keywords: Mapping[str, object])
     return ", ".join([*texts, *more, *([label_of(keywords)] if keywords else [])])
 
 
+def value_label(name: str, value: object) -> str:
+    """One value, without its name."""
+    return _shorten(_text(value, name), _VALUE_CHARS)
+
+
 def labels_of(columns: Mapping[str, Sequence[object]]) -> list[str]:
     """A label for each row of equally long columns. What all rows have in common gives way to what differs."""
     found = [field for name, cells in columns.items() for field in _fields(name, cells)]

@@ -17,6 +17,10 @@ from meshflow.protocol.structs import Struct
 from meshflow.system.memory_file import MemoryFile
 
 REPEAT_ADVICE = "to run it again, retry with --rerun-at-most-once (in Python rerun_at_most_once=True)"
+UNDONE = (
+    "it must run, but its caller's clean-up may have undone the kept calls before it; retry this run to repeat all "
+    "calls of that caller"
+)
 
 
 class _CallKey(Struct):
@@ -62,6 +66,8 @@ class Offer:
 
     def refusal(self) -> AttemptEnd | None:
         """The end of a task that must not run again. It aborts the run, because a caller could catch a failure."""
+        if self._earlier is not None and self._earlier.undone_by:
+            return AttemptEnd(State.ABORTED, Outcome(Cause.RAISED, UNDONE), b"", None)
         if self._earlier is None or not (self._earlier.is_unrepeatable and self._attempt.options.at_most_once):
             return None
         why = f"it has at_most_once, may have run before the retry, and has no result that holds; {REPEAT_ADVICE}"

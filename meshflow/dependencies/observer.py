@@ -366,6 +366,11 @@ class Observer:
                 file_events.record_path(recording, path)
 
     @property
+    def recording(self) -> Recording:
+        """That of the running task. It stays readable within `paused`."""
+        return self._current
+
+    @property
     def events(self) -> Sequence[Dependency]:
         """What the running task has used so far."""
         return self._events

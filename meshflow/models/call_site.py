@@ -12,15 +12,6 @@ from meshflow.interpreter import user_code
 from meshflow.interpreter.outline import Outline
 
 _OWN_MODULES = ("meshflow.models.", "meshflow.tasks.", "contextlib")
-_RUNTIME = (
-    "meshflow.models.",
-    "meshflow.tasks.",
-    "meshflow.attempts.",
-    "meshflow.processes.",
-    "asyncio.",
-    "concurrent.",
-    "threading",
-)
 _PLAIN = (ast.Name, ast.Attribute, ast.Subscript, ast.Constant, ast.Dict, ast.Set, ast.Tuple, ast.List, ast.Load)
 """The parts of an expression that can be evaluated a second time."""
 
@@ -99,20 +90,6 @@ def call_site(frame: FrameType | None, root: FrameType | None) -> CallSite:
                     guarded_at = f"{code.co_filename}:{frame.f_lineno}"
         frame = frame.f_back
     return CallSite(is_cleanup, guarded_at)
-
-
-def is_in_cleanup(frame: FrameType | None) -> bool:
-    """Whether the code of a task that has led to this frame of MeshFlow is in `finally`, or ends a `with` block."""
-    while frame is not None and _is_runtime(frame):
-        frame = frame.f_back
-    root = frame
-    while root is not None and not _is_runtime(root):
-        root = root.f_back
-    return call_site(frame, root).is_cleanup
-
-
-def _is_runtime(frame: FrameType) -> bool:
-    return str(frame.f_globals.get("__name__")).startswith(_RUNTIME)
 
 
 @lru_cache(maxsize=64)

@@ -32,6 +32,9 @@ class Caller(Protocol):
     def finish(self, returned: Any) -> Any:
         """Wait for all calls. Returns the result of the task whose function has returned this."""
 
+    def defers_termination(self, frame: FrameType | None) -> bool:
+        """SIGTERM has interrupted this frame. Returns whether the task learns of it through its calls instead."""
+
 
 make_caller: Callable[[], Caller] | None = None
 """None: no task is running that may call tasks."""

@@ -27,6 +27,8 @@ class EarlierTask(Struct, tag=210):
     """Whether it has `at_most_once`, and may have run."""
     is_forced: bool = False
     """Whether `--again` has named it, so that the cache does not count either."""
+    undone_by: str = ""
+    """The path of a completed caller whose clean-up may have undone what the task needs; empty: there is none."""
 
 
 class EarlierCall(Struct, tag=211):
@@ -45,6 +47,9 @@ class EarlierCall(Struct, tag=211):
     """Grows with the time at which its result or answer was there, which a retry may have changed. 0: it has none."""
     wait: ValueWait | None = None
     """For `wait_for`: the wait with its value; None: the person is asked."""
+    may_undo: bool = False
+    is_in_handler: bool = False
+    """As in `CallFacts`. Both are False if its caller starts afresh."""
 
     def without_answer(self) -> "EarlierCall":
         """The call, for which a person is asked again if it is a wait."""

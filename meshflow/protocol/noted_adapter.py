@@ -14,7 +14,7 @@ from typing import assert_never
 from meshflow.ids import NodeId
 from meshflow.protocol.inbox import SentValue, ValueWait
 from meshflow.protocol.keyspace_messages import Keeper
-from meshflow.protocol.outcomes import Note, Topic
+from meshflow.protocol.outcomes import Note, Outcome, OutcomeFacts, Topic
 from meshflow.protocol.records import Batch, Noted
 from meshflow.protocol.structs import Struct
 from meshflow.protocol.suspension import Suspension
@@ -39,6 +39,26 @@ class CallDropped(Struct):
     task: int
 
 
+class AwaitCancelled(Struct):
+    """The caller has stopped awaiting the call of this task, at this time by its own clock."""
+
+    task: int
+    at: float
+
+
+class CallerEnding(Struct):
+    """This caller may only clean up, and then ends with this outcome."""
+
+    task: int
+    outcome: Outcome
+
+
+class CallsVoided(Struct):
+    """This caller starts afresh, and finds none of its calls so far."""
+
+    task: int
+
+
 class CallerSuspended(Struct):
     """The running attempt at this task is about to end with `Cause.SUSPENDED`."""
 
@@ -50,10 +70,10 @@ class NodeUnobserved(Struct):
     """A node that records no dependencies has run tasks. Only owners of version 0.2.0 have logged this."""
 
 
-CallChange = CallFound | CallDropped
+CallChange = CallFound | CallDropped | AwaitCancelled | CallerEnding | CallsVoided
 
 TypedEntry = WaitChanged | CallerSuspended | CallChange | SentValue | Note
-"""A `SentValue` is only in the inbox of a run. A `Note` is an owner's warning about packages or hosts."""
+"""A `SentValue` is only in the inbox of a run. A `Note` is a warning that belongs to no attempt's end."""
 
 _FOUND = "found"
 _DROPPED = "dropped"
@@ -70,12 +90,18 @@ def as_noted(entry: TypedEntry) -> Noted:
             return Noted("its caller has found the call", entry.task, call_event=_FOUND)
         case CallDropped():
             return Noted("its caller has dropped the call", entry.task, call_event=_DROPPED)
+        case AwaitCancelled():
+            return Noted("its caller no longer awaits it", entry.task, cancelled_at=entry.at)
+        case CallerEnding():
+            return Noted(entry.outcome.text, entry.task, ending=OutcomeFacts(entry.outcome.cause, entry.outcome.error))
+        case CallsVoided():
+            return Noted("starts afresh, and makes all its calls again", entry.task, is_afresh=True)
         case CallerSuspended():
             return Noted("is suspended while it waits for its calls", entry.task, suspension=entry.suspension)
         case SentValue():
             return Noted("", sent=entry)
         case Note():
-            return Noted(_NOTE_STARTS[entry.topic] + entry.detail, note=entry)
+            return Noted(_NOTE_STARTS.get(entry.topic, "") + entry.detail, note=entry)
         case _:
             assert_never(entry)
 
@@ -97,6 +123,12 @@ def read_noted(stored: Noted) -> TypedEntry | NodeUnobserved | None:
         return WaitChanged(stored.task, stored.wait)
     if stored.task is not None and stored.suspension is not None:
         return CallerSuspended(stored.task, stored.suspension)
+    if stored.task is not None and stored.cancelled_at:
+        return AwaitCancelled(stored.task, stored.cancelled_at)
+    if stored.task is not None and stored.ending is not None:
+        return CallerEnding(stored.task, Outcome(stored.ending.cause, stored.text, error=stored.ending.error))
+    if stored.task is not None and stored.is_afresh:
+        return CallsVoided(stored.task)
     if stored.task is not None and stored.call_event:
         return CallDropped(stored.task) if stored.call_event == _DROPPED else CallFound(stored.task)
     return stored.sent or stored.note or _infer(stored.text)

@@ -9,6 +9,7 @@ may be slightly older. Log entries are appended in batches, one batch per `(run,
 from enum import Enum
 
 from meshflow.ids import NO_NODE, NodeId, RunId
+from meshflow.protocol.call_facts import CallFacts
 from meshflow.protocol.inbox import SentValue, ValueWait
 from meshflow.protocol.outcomes import Note, OutcomeFacts, RecordedFacts
 from meshflow.protocol.structs import Struct, field, untag
@@ -331,6 +332,7 @@ class TaskCalled(Struct, tag=190):
     """For `wait_for` in a retry: the answered wait of the earlier run, so that the task does not wait."""
     lent: str = ""
     """The named resources of its callers, which its tasks borrow (`resources.py`)."""
+    facts: CallFacts | None = None
 
 
 class StopAsked(Struct, tag=63):
@@ -399,6 +401,9 @@ class Noted(Struct, tag=67):
     sent: SentValue | None = None
     call_event: str = ""
     suspension: Suspension | None = None
+    cancelled_at: float = 0.0
+    ending: OutcomeFacts | None = None
+    is_afresh: bool = False
 
 
 SingleEntry = (

@@ -3,9 +3,10 @@
 Each signal has one encoded request in its argument `request`, and its answer is encoded too.
 """
 
+from meshflow.protocol.call_facts import CallFacts, PastCall
 from meshflow.protocol.dependencies import Kind
 from meshflow.protocol.inbox import ValueWait
-from meshflow.protocol.outcomes import OutcomeFacts
+from meshflow.protocol.outcomes import Cause, Note, OutcomeFacts
 from meshflow.protocol.records import Value
 from meshflow.protocol.structs import Struct
 from meshflow.protocol.suspension import SuspendRequest
@@ -15,6 +16,8 @@ CALL, AWAIT_CALLS = "call", "await_calls"
 
 INSTRUMENTS = "instruments"
 """A further argument of `CALL`, which the node adds if the task has instruments: see `Instruments.token`."""
+END_CALLS = "end_calls"
+"""The action of a caller that has got SIGTERM. Its node fills in the request `EndCalls`."""
 
 CHECKED_KINDS = (Kind.READ, Kind.LINK, Kind.LISTED, Kind.TREE, Kind.INPUT, Kind.INPUTS, Kind.SAVED)
 WRITTEN_KINDS = (Kind.WROTE, Kind.APPENDED)
@@ -37,6 +40,7 @@ class StartCall(Struct, tag=191):
     """For a call with `at_most_once`: how many such calls of this name the attempt has made, including this one."""
     kept_wait: ValueWait | None = None
     """The owner accepts it only if no task below the caller's root has made a new result."""
+    facts: CallFacts | None = None
 
 
 class CallStarted(Struct, tag=192):
@@ -46,6 +50,8 @@ class CallStarted(Struct, tag=192):
     """The name of the task with the result; empty: the run is stopping, and has not started the call."""
     has_ended: bool = False
     """Whether an earlier attempt has made the call, and the call has ended."""
+    is_ending: bool = False
+    """Whether the caller must clean up and end."""
 
 
 class ReadEnds(Struct, tag=193):
@@ -68,10 +74,31 @@ class CancelCall(Struct, tag=195):
 
     key: str
     is_dropped: bool = False
-    """Whether the call runs again if a later attempt makes it."""
+    """Whether its `await` was cancelled, as by a timeout. The caller does not read its end."""
+    at: float = 0.0
+    """With `is_dropped`: the time by the caller's clock. 0, from version 0.4.0: a later attempt repeats the call."""
 
 
-CallRequest = StartCall | ReadEnds | ReadValues | CancelCall
+class ReadPastCalls(Struct, tag=242):
+    """Asks for the calls of earlier attempts from this position on. The answer is `CallEnds` with `past`."""
+
+    start: int
+
+
+class EndCalls(Struct, tag=243):
+    """Why the node has terminated the caller. The owner refuses unless the caller may clean up."""
+
+    cause: Cause
+    summary: str
+
+
+class WarnOfReplay(Struct, tag=244):
+    """Adds a warning to the run at once, because the attempt may wait for days, or be lost. The answer is empty."""
+
+    note: Note
+
+
+CallRequest = StartCall | ReadEnds | ReadValues | CancelCall | ReadPastCalls | EndCalls | WarnOfReplay
 
 
 class CallFailure(Struct, tag=196):
@@ -102,6 +129,8 @@ class CallEnd(Struct, tag=197):
     """For the call of an earlier attempt: records of the files that the call and the calls below it have used."""
     is_repeatable: bool = True
     """With `files`: whether none of these calls has `at_most_once`."""
+    has_too_many_files: bool = False
+    """Whether `files` is left out for its size."""
 
 
 class CallEnds(Struct, tag=198):
@@ -113,3 +142,10 @@ class CallEnds(Struct, tag=198):
     """In a retry, with the first ends: the `order_key` of the caller."""
     suspend: SuspendRequest | None = None
     """Set if the task's own node has answered in place of the owner."""
+    is_ending: bool = False
+    """As in `CallStarted`."""
+    has_void_calls: bool = False
+    """Whether the caller starts afresh, and must first wait for calls of the attempt before it."""
+    keeps_facts: bool = False
+    """Whether the owner knows `CallFacts` and the requests after `CancelCall`, unlike one of version 0.4.0."""
+    past: tuple[PastCall, ...] = ()

@@ -1,9 +1,9 @@
 """Turns one call inside a running task into a dag. The handles of earlier calls become placeholder tasks."""
 
 import sys
-from collections.abc import Callable, Mapping, Sequence, ValuesView
+from collections.abc import Callable, Iterator, Mapping, Sequence, ValuesView
 from itertools import islice
-from types import GeneratorType
+from types import CodeType, GeneratorType
 from typing import Any, NamedTuple
 
 from meshflow.errors import UsageError
@@ -118,3 +118,22 @@ def label_of(call: WiredCall) -> str:
 
     own: Mapping[str, Any] = vars(task)
     return arguments_label(*map_leaves((own.get("_arguments", ()), own.get("_keywords", {})), named))
+
+
+def named_arguments(call: WiredCall) -> Iterator[tuple[str, object]]:
+    """The arguments and lists of its tasks, with names for people."""
+    tasks = call.tasks
+    for task in tasks:
+        own = vars(task)
+        prefix = f"{task.name}." if len(tasks) > 1 else ""
+        code = code_of(task)
+        names = () if code is None else code.co_varnames[: code.co_argcount]
+        for index, value in enumerate(own.get("_lists") or own.get("_arguments", ())):
+            yield prefix + (names[index] if index < len(names) else f"argument {index + 1}"), value
+        for name, value in own.get("_keywords", {}).items():
+            yield prefix + name, value
+
+
+def code_of(task: BaseTask) -> CodeType | None:
+    """None: the task has no plain function."""
+    return getattr(vars(task).get("_function"), "__code__", None)

@@ -82,6 +82,8 @@ class MemoryHost(RecordingHost, frozen=False, kw_only=True):
     """All values are inline."""
 
     client: MemoryClient
+    caller: TaskCaller | None = None
+    """None: the task has called no task. Otherwise its `conclude` must follow the attempt."""
 
     @classmethod
     def for_job(cls, job: SingleJob, code: bytes, client: MemoryClient) -> "MemoryHost":
@@ -104,4 +106,10 @@ class MemoryHost(RecordingHost, frozen=False, kw_only=True):
     def begin(self, attempt: TaskAttempt) -> None:
         """Let the task call tasks."""
         if attempt.may_call:
-            calling.make_caller = partial(TaskCaller, self.client, attempt, may_forward=False)
+            calling.make_caller = partial(self._make_caller, attempt)
+            if attempt.job.directives.first_attempt:
+                calling.caller = self._make_caller(attempt)
+
+    def _make_caller(self, attempt: TaskAttempt) -> TaskCaller:
+        self.caller = TaskCaller(self.client, attempt, may_forward=False)
+        return self.caller

@@ -17,6 +17,7 @@ from typing import NamedTuple
 import meshflow.attempts.earlier_calls  # Otherwise each fork would import these.
 import meshflow.attempts.earlier_rows
 import meshflow.attempts.kept_rows  # noqa: F401
+from meshflow.attempts.attempt import AttemptEnd
 from meshflow.client.offline import OfflineMesh
 from meshflow.core.membership.membership_settings import MembershipSettings
 from meshflow.core.node import Node
@@ -41,7 +42,7 @@ from meshflow.testing.memory_host import MemoryClient, MemoryHost
 from tests.core.builders import ME, member
 
 PATIENCE_S = 120
-REPORTED = ("rows", "dependencies", "labels", "needs", "kept", "length", "links", "temporary", "inputs")
+REPORTED = ("rows", "dependencies", "labels", "needs", "kept", "length", "links", "temporary", "inputs", "error")
 
 
 class Ended(NamedTuple):
@@ -114,7 +115,7 @@ class InlineMesh(OfflineMesh):
         if not pid:
             try:
                 ours.close()
-                theirs.send(_attempt(job, codes[job.payload], _Parent(theirs), self._folder))
+                theirs.send(run_attempt(job, codes[job.payload], _Parent(theirs), self._folder))
             except BaseException:
                 traceback.print_exc()
             finally:
@@ -156,7 +157,7 @@ class _Parent:
         return answer.result
 
 
-def _attempt(job, code, parent, folder):
+def run_attempt(job, code, parent, folder):
     client = MemoryClient(parent, parent.signal)
     code_folder = Path(tempfile.mkdtemp(dir=folder))
     importer.provider = importer.SnapshotProvider(
@@ -168,11 +169,10 @@ def _attempt(job, code, parent, folder):
     try:
         end = host.attempt(job)
     except BaseException as error:
-        outcome = failure_outcome(error, None)
-        report = Finished(job.attempt, State.FAILED, Value(), None, "", 1.0, 2.0, error=pickle_for_caller(error))
-    else:
-        outcome = end.outcome
-        value = Value(end.value, size_bytes=len(end.value))
-        more = {name: getattr(end, name) for name in REPORTED}
-        report = Finished(job.attempt, end.state, value, end.limit, "", 1.0, 2.0, **more)
-    return Ended(job.name, with_outcome(report, outcome), host.has_executed, host.misses)
+        end = AttemptEnd(State.FAILED, failure_outcome(error, None), b"", None, error=pickle_for_caller(error))
+    if host.caller is not None:
+        end = host.caller.conclude(end)
+    value = Value(end.value, size_bytes=len(end.value))
+    more = {name: getattr(end, name) for name in REPORTED}
+    report = Finished(job.attempt, end.state, value, end.limit, "", 1.0, 2.0, **more)
+    return Ended(job.name, with_outcome(report, end.outcome), host.has_executed, host.misses)

@@ -141,7 +141,7 @@ def test_equal_calls_keep_their_own_results_when_their_callers_move(script, main
     assert len({each for pair in script.run.result() for each in pair}) == 8
 
 
-def test_large_values_and_changes_of_the_store_are_kept_and_cleanups_repeat(script):
+def test_large_values_and_changes_of_the_store_are_kept(script):
     script.start("""
         @task
         def grow(data, *, store):
@@ -151,12 +151,9 @@ def test_large_values_and_changes_of_the_store_are_kept_and_cleanups_repeat(scri
 
         @task
         def parent(*, store):
-            try:
-                return check(len(grow(grow(bytes(2_000_000))).result())).result(), store.get("sizes")
-            finally:
-                add(0)
+            return check(len(grow(grow(bytes(2_000_000))).result())).result(), store.get("sizes")
     """)
-    assert script.retry(state=State.FAILED) == script.retry(FIX) == "add0 check"
+    assert script.retry(state=State.FAILED) == script.retry(FIX) == "check"
     assert script.run.result() == (8_000_000, [2_000_000, 5_000_000])
 
 

@@ -156,4 +156,4 @@ class Attempts:
 
     def stop_messages(self, *nodes: NodeId) -> list[Effect]:
         """If the run is stopping, tell these nodes, or all nodes with attempts."""
-        return [] if self._fold.is_cleaning_up else stop_messages(self._log.run, self._fold.stop, self._active, *nodes)
+        return [] if self._fold.is_cleaning_up else stop_messages(self._log.run, self._fold, self._active, *nodes)

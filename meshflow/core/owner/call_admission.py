@@ -27,7 +27,7 @@ class CallAdmission:
         self._counts: Counter[str] = Counter()
 
     def entry_for(self, request: StartCall, task: int, caller: Caller) -> TaskCalled | None:
-        """The log entry for a new call of a task; None: the run is stopping.
+        """The log entry for a new call of a task; None: the task must end.
 
         Raises:
             MeshflowError: the call is refused.
@@ -36,7 +36,7 @@ class CallAdmission:
         own = _checked_tasks(request, spec, caller)
         is_cleanup = request.is_cleanup or all(each.always for each in own)
         is_cleanup |= fold.tasks.shapes[task].always or task in fold.calls.cleanups
-        if fold.stop is Stop.CANCEL or (fold.stop is Stop.STOP and not is_cleanup):
+        if not self._is_wanted(request, task, caller, is_cleanup=is_cleanup):
             return None
         lent = self._loans.lent_by(task)
         for problem in (*self._problems(task, own), *self._loans.problems(task, own, caller, lent)):
@@ -51,8 +51,25 @@ class CallAdmission:
         definition = request.spec, request.payloads, arguments, names
         kept_wait = None if lent or fold.calls.root_of(task) in fold.calls.renewed else request.kept_wait
         return TaskCalled(
-            task, request.key, request.site, *definition, request.label, is_cleanup, kept_wait, write_loans(lent)
+            task,
+            request.key,
+            request.site,
+            *definition,
+            request.label,
+            is_cleanup,
+            kept_wait,
+            write_loans(lent),
+            request.facts,
         )
+
+    def _is_wanted(self, request: StartCall, task: int, caller: Caller, *, is_cleanup: bool) -> bool:
+        if request.facts is not None and request.facts.is_cleanup:
+            return True
+        if self._fold.stop is Stop.CANCEL:
+            return caller.ending is None and self._fold.calls.survives_cancel(task)
+        if caller.ending is not None:
+            return request.is_cleanup
+        return self._fold.stop is Stop.NONE or is_cleanup
 
     def _problems(self, task: int, own: Sequence[TaskSpec]) -> Iterator[str]:
         calls, settings = self._fold.calls, self._settings

@@ -4,8 +4,7 @@ Invariants:
 1. A caller learns of a call, and of its end, only after the log contains it. So a repeated caller sees the same ends in
    the same order.
 2. Only the current attempt of a task is heard.
-3. When a caller has ended, its open calls are cancelled, except those that clean up. In a stopping run, they finish.
-4. When an attempt with named resources has ended, all calls below it are cancelled, because others may get these.
+3. When an attempt with named resources has ended, all calls below it are cancelled, because others may get these.
 """
 
 from typing import NamedTuple, assert_never, cast
@@ -13,27 +12,29 @@ from typing import NamedTuple, assert_never, cast
 from meshflow.core.dispatch.dispatch import Dispatcher
 from meshflow.core.owner.attempts import Attempts
 from meshflow.core.owner.call_admission import CallAdmission
+from meshflow.core.owner.call_endings import CallEndings
 from meshflow.core.owner.loans import Loans
 from meshflow.core.owner.owner_settings import OwnerSettings
 from meshflow.core.owner.scheduler import DagScheduler
 from meshflow.core.owner.task_states import SUSPENDED
 from meshflow.core.run.call_files import with_files
-from meshflow.core.run.call_results import describe_end, size_of
+from meshflow.core.run.call_results import describe_end, describe_past, size_of
 from meshflow.core.run.task_calls import Call, Caller
-from meshflow.errors import MeshflowError, PeerError
+from meshflow.errors import MeshflowError, PeerError, RequestFailed
 from meshflow.ids import NodeId, dag_run_name
 from meshflow.protocol import wire
 from meshflow.protocol.earlier_calls import CALLS, order_key
 from meshflow.protocol.effects import Send
+from meshflow.protocol.graph import DagSpec
 from meshflow.protocol.messages import Signal, SignalAnswer
 from meshflow.protocol.noted_adapter import (
+    AwaitCancelled,
     CallDropped,
     CallFound,
+    CallsVoided,
     as_noted,
 )
-from meshflow.protocol.outcome_adapter import with_outcome
 from meshflow.protocol.outcomes import Cause, Outcome
-from meshflow.protocol.records import State, Stop, TaskEnded
 from meshflow.protocol.structs import replace
 from meshflow.protocol.task_calls import (
     AWAIT_CALLS,
@@ -42,12 +43,16 @@ from meshflow.protocol.task_calls import (
     CallRequest,
     CallStarted,
     CancelCall,
+    EndCalls,
     ReadEnds,
+    ReadPastCalls,
     ReadValues,
     StartCall,
+    WarnOfReplay,
 )
 
 _ANSWER_BYTES = 1024 * 1024
+_PAST_CALLS = 1000
 _UNASKED_BYTES = 4096
 """Results up to this size are sent with their ends, which saves a round trip."""
 
@@ -70,6 +75,7 @@ class CallHandler:
         self._diverged: dict[int, int] = {}
         """For each caller, the last restart after which it has made a call that no earlier attempt had made."""
         self._scheduler, self._attempts, self._fold = scheduler, attempts, scheduler.fold
+        self.endings = CallEndings(scheduler, attempts)
         self._loans = Loans(scheduler.log.run, scheduler.fold, dispatcher)
         self._admission = CallAdmission(scheduler.fold, self._loans, settings)
 
@@ -80,6 +86,8 @@ class CallHandler:
                 raise PeerError(f"the signal {signal.action!r} has no request")
             request = cast(CallRequest, wire.decode(CallRequest, encoded))
             caller = self._fold.calls.callers.get(task) or Caller()
+            if caller.restarts and (signal.action == AWAIT_CALLS or isinstance(request, StartCall)):
+                self.endings.caught_up[task] = self._fold.attempts[task]
             if signal.action == AWAIT_CALLS and isinstance(request, ReadEnds) and request.start >= len(caller.ended):
                 self.waiters[task] = _Waiter(sender, signal.key, request.start, request.awaited)
             else:
@@ -99,8 +107,8 @@ class CallHandler:
             case StartCall():
                 has_ended = request.key in caller.by_key and request.key not in caller.open
                 if caller.restarts:
-                    self._update_orphans(request.key, task, caller)
-                return CallStarted(self._start(request, task, caller), has_ended)
+                    self._update_orphans(request, task, caller)
+                return CallStarted(self._start(request, task, caller), has_ended, caller.ending is not None)
             case ReadEnds(start=0) if CALLS in self._fold.spec.reusing:
                 earlier = order_key(dag_run_name(self._scheduler.log.run), self._fold.path_of(task))
                 return replace(self._ends(caller, 0), earlier=earlier)
@@ -110,14 +118,40 @@ class CallHandler:
                 if key not in caller.by_key or key in caller.open:
                     raise PeerError(f"the call {key!r} has not ended")
                 return CallEnds((describe_end(self._fold, caller.by_key[key], _ANSWER_BYTES, start),))
+            case ReadPastCalls(start=start):
+                past = [describe_past(self._fold, call) for call in caller.made[start : start + _PAST_CALLS]]
+                return CallEnds((), start + _PAST_CALLS < len(caller.made), past=tuple(past))
             case CancelCall(key=key):
-                if key in caller.open:
-                    if request.is_dropped:
-                        self._scheduler.record(as_noted(CallDropped(caller.open[key].result)))
-                    self._cancel(caller.open[key], f"cancelled by task {self._fold.tasks.names[task]!r}")
-                return CallEnds(())
+                if key in caller.by_key:
+                    self._cancel(request, caller.by_key[key])
+            case EndCalls():
+                if request.cause is Cause.TIMEOUT and task in self._fold.calls.callers:
+                    self.endings.end_caller(task, Outcome(request.cause, request.summary), is_terminated=True)
+                if caller.ending is None or request.cause not in (Cause.TIMEOUT, Cause.KILLED):
+                    raise RequestFailed("the task may start again, so it must not clean up")
+            case WarnOfReplay(note=note):
+                self._scheduler.record(as_noted(note))
             case _:
                 assert_never(request)
+        return CallEnds(())
+
+    def _cancel(self, request: CancelCall, call: Call) -> None:
+        """A timeout counts even if the call has just ended, because the caller has acted on it."""
+        if request.at and not call.cancelled_turn:
+            self._scheduler.record(as_noted(AwaitCancelled(call.result, request.at)))
+        if call.ended_turn:
+            return
+        if request.is_dropped:
+            self._scheduler.record(as_noted(CallDropped(call.result)))
+        self.endings.cancel(call, f"cancelled by task {self._fold.tasks.names[call.caller]!r}")
+
+    def end_caller(self, task: int, outcome: Outcome) -> None:
+        """Let a task that has made calls clean up, and then end with this outcome."""
+        self.endings.end_caller(task, outcome)
+
+    def start_afresh(self, task: int) -> None:
+        """Let a restarted caller make all its calls again. It must not have read their ends yet."""
+        self._scheduler.record(as_noted(CallsVoided(task)))
 
     def _answer(self, sender: NodeId, key: str, result: CallStarted | CallEnds) -> None:
         self._scheduler.log.add(then=[Send(sender, SignalAnswer(key, wire.encode(result, is_sound=True)))])
@@ -129,30 +163,38 @@ class CallHandler:
             self._scheduler.record(entry, len(entry.spec) + sum(map(len, entry.payloads.values())))
         return self._fold.tasks.names[self._fold.calls.callers[task].by_key[request.key].result]
 
-    def _update_orphans(self, key: str, task: int, caller: Caller) -> None:
+    def _update_orphans(self, request: StartCall, task: int, caller: Caller) -> None:
         """A caller that has started again makes a call. The key of a wait covers all calls before the wait, so after a
         call with a new key, this attempt cannot find an orphaned wait."""
-        calls, is_new = self._fold.calls, key not in caller.by_key and key not in caller.superseded_keys
+        calls = self._fold.calls
+        key = request.key
+        is_new = key not in caller.by_key and key not in caller.superseded_keys
         if key in caller.open and calls.is_orphaned(caller.open[key]):
             self._scheduler.record(as_noted(CallFound(caller.open[key].result)))
-        elif is_new and self._diverged.get(task) != caller.restarts:
+        elif is_new and self._diverged.get(task) != caller.restarts and not _is_sleep(request):
             self._diverged[task] = caller.restarts
             orphans = filter(calls.is_orphaned, caller.open.values())
-            for call in [call for call in orphans if all(calls.specs[each].wait_name for each in call.tasks)]:
+            for call in [call for call in orphans if all(calls.specs[each].takes_value for each in call.tasks)]:
                 self._scheduler.record(as_noted(CallDropped(call.result)))
-                self._cancel(call, "cancelled, because its caller has started again and has made other calls")
+                self.endings.cancel(call, "cancelled, because its caller has started again and has made other calls")
 
     def _ends(self, caller: Caller, start: int) -> CallEnds:
         ends: list[CallEnd] = []
         size_bytes = 0
         for position in range(max(0, start), len(caller.ended)):
             if size_bytes >= _ANSWER_BYTES:
-                return CallEnds(tuple(ends), has_more=True)
+                break
             end = describe_end(self._fold, call := caller.ended[position], _UNASKED_BYTES)
-            needs_check = self._fold.calls.is_orphaned(call) and not call.is_superseded
+            needs_check = call.attempt < self._fold.attempts[call.caller] and not end.is_superseded
             ends.append(with_files(end, self._fold, call) if needs_check else end)
             size_bytes += size_of(ends[-1])
-        return CallEnds(tuple(ends))
+        return CallEnds(
+            tuple(ends),
+            has_more=start + len(ends) < len(caller.ended),
+            is_ending=caller.ending is not None,
+            has_void_calls=caller.has_void_calls,
+            keeps_facts=True,
+        )
 
     def advance(self) -> None:
         """Tell the waiting callers of new ends, and cancel the calls of ended callers."""
@@ -163,23 +205,13 @@ class CallHandler:
                 self._scheduler.suspended_callers.note_change(task)
             caller, waiter = fold.calls.callers[task], self.waiters.pop(task, None)
             for call in self._loans.unprotected_calls(task, caller):
-                self._cancel(call, f"cancelled, because its caller {fold.tasks.names[task]!r} has lost its resources")
-            if not fold.states[task].is_final:
-                if waiter is not None:
-                    self._answer(waiter.sender, waiter.key, self._ends(caller, waiter.start))
-            elif fold.stop is Stop.NONE:
-                for call in [call for call in caller.open.values() if not call.is_cleanup]:
-                    self._cancel(call, f"cancelled, because its caller {fold.tasks.names[task]!r} has ended")
+                self.endings.cancel(
+                    call, f"cancelled, because its caller {fold.tasks.names[task]!r} has lost its resources"
+                )
+            self.endings.update(task, caller)
+            if waiter is not None and not fold.states[task].is_final:
+                self._answer(waiter.sender, waiter.key, self._ends(caller, waiter.start))
 
-    def _cancel(self, call: Call, why: str) -> None:
-        """Later tasks go first, so that no cancellation makes a task of the call ready."""
-        fold, active = self._fold, self._scheduler.active
-        for task in reversed([each for own in call.tasks for each in (own, *fold.instances(own))]):
-            if fold.states[task].is_final:
-                continue
-            self._scheduler.unqueue((task,))
-            running = active.take(task) if task in active else None
-            end = TaskEnded(task, running[0].attempt if running else 0, State.CANCELLED)
-            self._scheduler.record(with_outcome(end, Outcome(Cause.ABANDONED, why)))
-            if running:
-                self._attempts.cancel(running[:1], running[1])
+
+def _is_sleep(request: StartCall) -> bool:
+    return all(task.is_sleep for task in wire.decode(DagSpec, request.spec).tasks)

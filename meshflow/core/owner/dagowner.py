@@ -243,6 +243,8 @@ class DagOwner:
         if self._placement_revision != fits.revision + faults.revision:
             self._placement_revision = fits.revision + faults.revision
             self.scheduler.requeue_all()
+        if self.fold.calls.callers and self.fold.stop is Stop.CANCEL:
+            self.calls.endings.limit_cleanup(now)
         if self.fold.calls.changed:
             self.calls.advance()
         self.scheduler.release_due(now)
@@ -264,6 +266,8 @@ class DagOwner:
         """When `wake` and `flush` are next due without any input."""
         fits, faults = self.placement.fits, self.placement.faults
         due = min(self.scheduler.deadline(), self.liveness.deadline(), self.writer.deadline(), self._doubt_until)
+        if self._calls is not None:
+            due = min(due, self._calls.endings.give_up_at)
         if TAKEOVER in self.scheduler.suspensions:
             due = min(due, self._takeover.deadline())
         return min(due, fits.deadline(), faults.deadline()) if fits.revision or faults.excluded else due

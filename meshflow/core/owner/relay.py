@@ -30,7 +30,7 @@ from meshflow.protocol.records import Batch, RunRecord, State, Stop, TaskEnded
 from meshflow.protocol.requests import LoadRun
 from meshflow.protocol.structs import Struct, replace
 from meshflow.protocol.suspension import SUSPEND
-from meshflow.protocol.task_calls import AWAIT_CALLS, CALL
+from meshflow.protocol.task_calls import AWAIT_CALLS, CALL, END_CALLS
 
 _FAILURES = (State.FAILED, State.ABORTED)
 _FORWARDED = ("start_dag", "join_dags", "stop_dag", "stop_workflow", "is_dag_completed", "is_aborted")
@@ -96,7 +96,9 @@ class Relay:
             if self._is_current(signal.key):  # This owner may be outdated too, which the log shows.
                 self.dag.log.add(then=[Send(sender, SignalAnswer(signal.key, {}))], checks_ownership=True)
             return []
-        if signal.action in (CALL, AWAIT_CALLS):
+        if signal.action == END_CALLS and not self._is_current(signal.key):
+            return [Send(sender, SignalAnswer(signal.key, None, "the attempt no longer counts"))]
+        if signal.action in (CALL, AWAIT_CALLS, END_CALLS):
             if (task := task_of(signal.key)) is not None and self._is_current(signal.key):
                 self.dag.calls.signal(sender, signal, task)
             return []

@@ -16,6 +16,7 @@ from meshflow.core.owner.remakes import Recall, Remakes
 from meshflow.core.owner.scheduler import DagScheduler
 from meshflow.core.owner.task_placement import TaskPlacement
 from meshflow.core.run.called_jobs import resolve_report
+from meshflow.core.run.caller_reports import caller_report, is_cleanup_cut_short
 from meshflow.core.run.chains import ChainLength
 from meshflow.core.run.packs import end_entry, split_completed
 from meshflow.core.run.retries import (
@@ -87,7 +88,13 @@ class ReportHandler:
         if report.facts is not None and report.facts.cause is Cause.SUSPENDED:
             end = suspended_entry(report, self._attempts.names.get(sender, sender))
             return self._attempts.end(end) if self._attempts.remove(task) else []
-        if report.state is State.CANCELLED and stop is not Stop.CANCEL:
+        is_ending = False
+        if task in self._fold.calls.callers:
+            if is_cleanup_cut_short(report, self._fold):
+                return self._attempts.lose(task, "its process has ended during its clean-up")
+            report = caller_report(report, self._fold)
+            is_ending = self._fold.calls.callers[task].ending is not None
+        if report.state is State.CANCELLED and stop is not Stop.CANCEL and not is_ending:
             why = "an owner that did not count it had it ended"
             return self._attempts.lose(task, why, is_preempted=True, is_excused=True)
         if report.state is State.FAILED and stop is Stop.NONE and self._hand_back(sender, report):
@@ -123,7 +130,14 @@ class ReportHandler:
     def _hand_back(self, sender: NodeId, report: Finished) -> bool:
         """Whether the node could not load the task, and another node is left to try."""
         outcome, task = read_outcome(report), report.attempt.task
-        return outcome.cause is Cause.UNLOADABLE and self._placement.hand_back(task, sender, outcome.summary)
+        if outcome.cause is not Cause.UNLOADABLE or self._has_unwound(task):
+            return False
+        return self._placement.hand_back(task, sender, outcome.summary)
+
+    def _has_unwound(self, task: int) -> bool:
+        """Whether a failed caller has cleaned up. Then only its own `retries` repeat it, because they start afresh."""
+        caller = self._fold.calls.callers.get(task)
+        return caller is not None and (caller.has_unwound or caller.ending is not None)
 
     def _completed(self, sender: NodeId, report: Finished, end: TaskEnded, now: float) -> list[Effect]:
         self._chain_length.note_duration(end.ended_at - end.started_at, end.value.size_bytes if end.value.holder else 0)
@@ -148,9 +162,10 @@ class ReportHandler:
     def _failed(self, sender: NodeId, report: Finished, end: TaskEnded, now: float) -> list[Effect]:
         task, spec = end.task, self._fold.tasks.shapes[end.task]
         outcome = read_outcome(report)
-        if outcome.cause is Cause.OUT_OF_MEMORY:
+        may_replay = not self._has_unwound(task)
+        if may_replay and outcome.cause is Cause.OUT_OF_MEMORY:
             end = out_of_memory_entry(end, self._fold, self._dispatcher.with_needs.totals(spec.queue))
-        elif self._placement.failed(task, sender, outcome, now):
+        elif may_replay and self._placement.failed(task, sender, outcome, now):
             end = replace(end, retry=True, is_excused=True)
         if not end.retry:
             if remark := self._placement.faults.earlier_error(self._placement.forget(task)):

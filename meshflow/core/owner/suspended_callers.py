@@ -69,4 +69,4 @@ class SuspendedCallers:
 
 def must_end(fold: DagRun, task: int) -> bool:
     """Whether a caller needs a process to clean up."""
-    return fold.stop is not Stop.NONE or bool(getattr(fold.calls.callers[task], "ending", None))
+    return fold.stop is not Stop.NONE or fold.calls.callers[task].ending is not None

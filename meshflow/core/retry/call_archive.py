@@ -7,8 +7,10 @@ Invariant: an end stays until another end replaces it. Whether it holds is decid
 """
 
 from collections.abc import Iterable, Iterator
+from functools import cached_property
 
 from meshflow.core.retry.history import History
+from meshflow.core.retry.undone_calls import MadeCall, UndoneCalls
 from meshflow.core.run.call_paths import call_path, instance_paths, split_root
 from meshflow.core.run.task_table import AttemptRow, attempt_rows
 from meshflow.ids import NO_NODE, RunId
@@ -46,6 +48,8 @@ class CallArchive:
         self._run, self._history, self._table = run, history, history.table
         self._logged: dict[int, _LoggedCall] = {}
         """The call of each called task and instance."""
+        self._made: dict[int, list[MadeCall]] = {}
+        """By their callers."""
         self._turn = 0
         self._waits: dict[int, ValueWait] = {}
         self._renewed: dict[str, None] = {}
@@ -100,6 +104,10 @@ class CallArchive:
             for each in (task,) if spec.splits is None else self._table.instances.get(task, ()):
                 if not spec.is_builtin and not spec.wait_name:
                     self._add_task(each, caller, dag.local_names[spec.name])
+        may_undo = entry.is_cleanup if entry.facts is None else entry.facts.may_undo
+        is_in_handler = entry.facts is not None and entry.facts.is_in_handler and not is_wait
+        calls[entry.site] = replace(calls[entry.site], may_undo=may_undo, is_in_handler=is_in_handler)
+        self._made.setdefault(entry.caller, []).append(MadeCall(may_undo, [self.paths[task] for task in tasks]))
 
     def _add_task(self, task: int, caller: str, defined_as: str) -> None:
         path, view = self.paths[task], self._table.tasks[task]
@@ -153,6 +161,16 @@ class CallArchive:
             for site, call in calls.items() if split_root(caller)[0] in self._renewed else ():
                 turn = turns.get((caller, site), 0)  # Without one, an answer may belong to results that were replaced.
                 calls[site] = replace(call if turn else call.without_answer(), turn=turn)
+        for task, made in reversed(self._made.items()):  # An outer caller overrules the inner ones.
+            if self._table.tasks[task].state is State.COMPLETED:
+                self.undone.protect(self.paths[task], made)
+            elif any(call.may_undo for call in made) or self.undone.has_undone(self.paths[task]):
+                self.undone.start_afresh(self.paths[task])
+
+    @cached_property
+    def undone(self) -> UndoneCalls:
+        """Only after the whole log was read."""
+        return UndoneCalls(self.tasks, self.calls)
 
     def logged_tasks(self) -> Iterator[tuple[int, EarlierTask]]:
         """The tasks that the old run itself has called, with their numbers."""

@@ -23,6 +23,8 @@ from meshflow.protocol.structs import replace
 
 T = TypeVar("T")
 
+_UNDONE = "its caller has cleaned up"
+
 _BATCH_COUNT, _BATCH_BYTES = 256, 4 * 1024 * 1024
 
 
@@ -43,14 +45,23 @@ class CallOffers:
             own = (task.name, task.name.rpartition("[")[0]) if logged.get(task.name, task.path) == task.path else ()
             for name in (task.defined_as, *own):
                 if name in names and root is not None:
-                    archive.tasks[task.path] = replace(task, is_forced=True)
+                    archive.tasks[task.path] = replace(archive.tasks[task.path], is_forced=True)
                     archive.discard(task.path)
+                    self._start_afresh(task.undone_by or task.path)
                     yield name, root
+        for path, root in self._roots.items() if names else ():
+            if self._dag.history.name(self._dag.history.place(root)[0]) in names:
+                self._start_afresh(path)
         for caller, calls in archive.calls.items():
             for site, call in calls.items():
                 if call.wait is not None and call.name in names and (root := self._root(caller)) is not None:
                     calls[site] = call.without_answer()
                     yield call.name, root
+
+    def _start_afresh(self, path: str) -> None:
+        """A task must run again. If it has cleaned up, so must its calls."""
+        if self._archive.undone.has_undone(path):
+            self._archive.undone.start_afresh(path)
 
     def _root(self, path: str) -> int | None:
         """The old number of the root; None: the old run has not had this task."""
@@ -77,13 +88,16 @@ class CallOffers:
         archive, history = self._archive, self._dag.history
         failed = [task for number, task in archive.logged_tasks() if history.keepable_end(number) is None]
         forced = [task for task in archive.tasks.values() if task.is_forced]
-        for path, task in {task.path: task for task in (*failed, *forced)}.items():
+        voided = [archive.tasks[path] for path in archive.undone.voided]
+        for path, task in {task.path: task for task in (*failed, *forced, *voided)}.items():
             if self._is_open(path) and all(each.end is None for each in archive.with_callers(path)):
                 yield task
 
     def reruns(self) -> Iterator[tuple[str, str]]:
         """The called tasks that are known to run again if they are called again, each with the reason."""
-        return ((task.name, FORCED if task.is_forced else NOT_COMPLETED) for task in self._repeated())
+        for task in self._repeated():
+            reason = _UNDONE if task.path in self._archive.undone.voided else NOT_COMPLETED
+            yield task.name, FORCED if task.is_forced else reason
 
     def ran_at_most_once(self) -> list[str]:
         """The names of the unrepeatable tasks that would run again, or that might not find their earlier attempts."""

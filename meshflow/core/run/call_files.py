@@ -20,11 +20,11 @@ def with_files(end: CallEnd, fold: DagRun, call: Call) -> CallEnd:
         ]
         tasks += filter(fold.calls.records.__contains__, own)
     files = _merged_records(fold, tasks) if tasks else ()
-    if call.is_dropped:
-        files = _never_valid("the call was cancelled")
+    if call.is_dropped and call.has_failure:
+        files = (dependencies.encode(Record("", (Dependency(Kind.UNKNOWN, "the call was cancelled"),))),)
     elif sum(map(len, files)) > _MAX_BYTES:
-        files = _never_valid("the call has used too many files to check")
-    return replace(end, files=files, is_repeatable=all(each.is_repeatable for each in calls)) if files else end
+        return replace(end, has_too_many_files=True)
+    return replace(end, files=files, is_repeatable=call.is_repeatable) if files else end
 
 
 def _merged_records(fold: DagRun, tasks: list[int]) -> tuple[bytes, ...]:
@@ -37,15 +37,11 @@ def _merged_records(fold: DagRun, tasks: list[int]) -> tuple[bytes, ...]:
             if each.kind is Kind.SAVED:
                 is_temporary = f"{each.name}/".startswith(folders)
                 found[each.name, each.detail] = host, each._replace(kind=Kind.WROTE) if is_temporary else each
-            elif each.kind in CHECKED_KINDS or each.kind in WRITTEN_KINDS:
+            elif each.kind in WRITTEN_KINDS:
+                found[each.name] = host, each
+            elif each.kind in CHECKED_KINDS:
                 found[each] = host, each
-    if not any(each.kind in CHECKED_KINDS for _, each in found.values()):
-        return ()
     by_host: dict[str, list[Dependency]] = {}
     for host, each in found.values():
         by_host.setdefault(host, []).append(each)
     return tuple([dependencies.encode(Record(host, tuple(own))) for host, own in by_host.items()])
-
-
-def _never_valid(reason: str) -> tuple[bytes, ...]:
-    return (dependencies.encode(Record("", (Dependency(Kind.UNKNOWN, reason),))),)

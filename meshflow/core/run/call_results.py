@@ -4,6 +4,7 @@ from collections.abc import Iterator
 
 from meshflow.core.run.dagrun import DagRun
 from meshflow.core.run.task_calls import Call
+from meshflow.protocol.call_facts import PastCall
 from meshflow.protocol.outcome_adapter import read_outcome
 from meshflow.protocol.outcomes import Cause, OutcomeFacts
 from meshflow.protocol.records import State, Stop, Value
@@ -16,6 +17,8 @@ _VALUE_BYTES = 128
 def describe_end(fold: DagRun, call: Call, max_bytes: int, start: int = 0) -> CallEnd:
     """The end of a call, with at most `max_bytes` of its values from `start` on."""
     name = fold.tasks.names[call.result]
+    if call.is_void:
+        return CallEnd("", name, is_superseded=True)
     if call.is_superseded:
         return CallEnd(call.key, name, is_superseded=True)
     if (failure := _failure(fold, call)) is not None:
@@ -34,6 +37,25 @@ def describe_end(fold: DagRun, call: Call, max_bytes: int, start: int = 0) -> Ca
     return CallEnd(call.key, name, None, is_map, len(results), tuple(values))
 
 
+def describe_past(fold: DagRun, call: Call) -> PastCall:
+    """A call that is not void, for a restarted caller."""
+    return PastCall(
+        key=call.key,
+        name=call.local_names[fold.tasks.names[call.result]],
+        facts=call.facts,
+        is_before_failure=call.made_turn <= fold.calls.callers[call.caller].failed_turn,
+        is_optional=call.is_superseded or fold.tasks.shapes[call.result].is_sleep,
+        is_repeatable=call.is_repeatable,
+        takes_value=fold.tasks.shapes[call.result].takes_value,
+        has_wait_below=call.has_wait_below and not call.is_superseded,
+        made_turn=call.made_turn,
+        ended_turn=call.ended_turn,
+        ended_at=call.ended_at,
+        cancelled_turn=call.cancelled_turn,
+        cancelled_at=call.cancelled_at,
+    )
+
+
 def size_of(end: CallEnd) -> int:
     """The approximate size of an end in a message."""
     failure_bytes = len(end.failure.details) + len(end.failure.error) if end.failure else 0
@@ -43,7 +65,7 @@ def size_of(end: CallEnd) -> int:
 
 def _failure(fold: DagRun, call: Call) -> CallFailure | None:
     """A stop ends retries and maps early. Such an end must not lead the caller into its `except` clause."""
-    if fold.stop is not Stop.NONE and any(_cut_short(fold, call)):
+    if call.is_interrupted or (call.is_after_stop and any(_cut_short(fold, call))):
         return CallFailure(fold.tasks.names[call.result], "", "", OutcomeFacts(Cause.RUN_STOPPED), b"")
     cause = next(_causes(fold, call), None) if call.has_failure else None
     if cause is None:
@@ -57,7 +79,8 @@ def _failure(fold: DagRun, call: Call) -> CallFailure | None:
 def _cut_short(fold: DagRun, call: Call) -> Iterator[bool]:
     for task in call.tasks:
         yield fold.tasks.shapes[task].splits is not None and not fold.is_split(task)
-        yield not call.is_cleanup and any(each in fold.calls.failures for each in (task, *fold.instances(task)))
+        is_spared = call.survives_cancel if fold.stop is Stop.CANCEL else call.is_cleanup
+        yield not is_spared and any(each in fold.calls.failures for each in (task, *fold.instances(task)))
 
 
 def _causes(fold: DagRun, call: Call) -> Iterator[int]:

@@ -1,4 +1,4 @@
-"""The tasks that still run after a dag run was stopped, unless the run was cancelled.
+"""The tasks that still run after a dag run was stopped. After a cancellation, only the clean-up calls do.
 
 Invariants:
 1. A task of the dag with `always` starts when only clean-up tasks are left, and after its parents among them.

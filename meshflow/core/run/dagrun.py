@@ -29,7 +29,7 @@ Invariants:
 13. If a step makes its temporary outputs again (`temporaries.py`), the tasks behind it may be open again. So they and
     their parents keep their values and rows.
 14. The tasks that a task calls (`task_calls.py`) are tasks of the run. Their failures only block the tasks behind them:
-    their caller decides whether the run fails.
+    their caller decides whether the run fails. A stop or cancellation lets callers clean up.
 
 Source: the behaviour of Lightflow 1.11, except that a failed task fails the run.
 """
@@ -44,7 +44,7 @@ from meshflow.core.run.cleanups import Cleanups
 from meshflow.core.run.counts import Counts
 from meshflow.core.run.failures import Failures
 from meshflow.core.run.needs import RunNeeds
-from meshflow.core.run.notes import merged
+from meshflow.core.run.notes import WORDINGS, merged
 from meshflow.core.run.outcome import caused_by_task, is_more_severe, not_started, run_ended
 from meshflow.core.run.packs import ends_of
 from meshflow.core.run.rows import Rows, whole
@@ -56,9 +56,12 @@ from meshflow.protocol.graph import AFTER_FILES_SLOT, AFTER_SLOT, FILES_SLOT, Da
 from meshflow.protocol.inbox import ValueWait
 from meshflow.protocol.jobs import Input
 from meshflow.protocol.noted_adapter import (
+    AwaitCancelled,
     CallDropped,
+    CallerEnding,
     CallerSuspended,
     CallFound,
+    CallsVoided,
     WaitChanged,
     read_noted,
 )
@@ -209,7 +212,11 @@ class DagRun(TaskGraph):
 
     def is_halted(self, task: int) -> bool:
         """Whether a stop allows the task no further attempt."""
-        return self.stop is Stop.CANCEL or (self.stop is Stop.STOP and task not in self._cleanups)
+        return self.stop is not Stop.NONE and not (self.is_cleanup(task) or task in self.calls.with_handlers)
+
+    def is_cleanup(self, task: int) -> bool:
+        """Whether the task does all its work, although the run is stopping."""
+        return task in self._cleanups and (self.stop is not Stop.CANCEL or self.calls.survives_cancel(task))
 
     @property
     def is_cleaning_up(self) -> bool:
@@ -217,21 +224,23 @@ class DagRun(TaskGraph):
         return self.stop is Stop.STOP and self._cleanups.are_due(self.total_count - self.done_count)
 
     def _open_cleanups(self) -> list[int]:
-        if self.stop is not Stop.STOP:
-            return []
-        return self._cleanups.startable(self, self.states, self.total_count - self.done_count)
+        startable = self._cleanups.startable(self, self.states, self.total_count - self.done_count)
+        return [*filter(self.is_cleanup, startable)]
+
+    def _ready_cleanups(self) -> tuple[int, ...]:
+        return tuple([task for task in self._open_cleanups() if self.states[task] in (State.WAITING, State.QUEUED)])
 
     def is_open(self, task: int) -> bool:
         """Whether the task may run: its parents are done, it has not ended, and nothing stops the run."""
         if self.stop is not Stop.NONE:
-            return task in self._open_cleanups()
+            return task in self.calls.with_handlers or task in self._open_cleanups()
         return self._pending_parents[task] == 0 and not self.states[task].is_final
 
     def open_of(self, tasks: Iterable[int]) -> list[int]:
         """Those of the tasks that are open. There may be thousands, so this makes no call for each."""
         if self.stop is not Stop.NONE:
             cleanups = dict.fromkeys(self._open_cleanups())
-            return [task for task in tasks if task in cleanups]
+            return [task for task in tasks if task in cleanups or task in self.calls.with_handlers]
         pending, states = self._pending_parents, self.states
         return [task for task in tasks if not pending[task] and not states[task].is_final]
 
@@ -277,7 +286,8 @@ class DagRun(TaskGraph):
         """All tasks that may run now and have no running attempt, in definition order."""
         waits, states = (State.WAITING, State.QUEUED), self.states
         if self.stop is not Stop.NONE:
-            return tuple([task for task in self._open_cleanups() if states[task] in waits])
+            still_open = sorted({*self._open_cleanups(), *self.calls.with_handlers})
+            return tuple([task for task in still_open if states[task] in waits])
         return tuple(
             [task for task, pending in enumerate(self._pending_parents) if not pending and states[task] in waits]
         )
@@ -341,8 +351,10 @@ class DagRun(TaskGraph):
                         self.value_waits[task] = wait
                     case CallerSuspended(task=task, suspension=suspension):
                         self.history.suspensions[task] = suspension
-                    case CallFound() | CallDropped() as change:
+                    case CallFound() | CallDropped() | AwaitCancelled() | CallerEnding() | CallsVoided() as change:
                         self.calls.note_change(change)
+                    case Note() as note if note.topic in WORDINGS:
+                        self._notes = merged(self._notes, [note])
             case Claimed() | DagStarted() | DagRefused() | DagEnded():
                 pass
             case _:
@@ -364,7 +376,7 @@ class DagRun(TaskGraph):
             self._pending_children[parent] += 1
             self._pending_parents[child] += not self.is_complete(parent)
         if self.stop is not Stop.NONE:
-            return Step(self.ready())
+            return Step(self._ready_cleanups())
         unblocked = [task for task in tasks if self._parents[task] and not self._pending_parents[task]]
         for task in unblocked:
             self._pending_parents[task] = 1
@@ -430,7 +442,7 @@ class DagRun(TaskGraph):
                 return self._stop(Stop.STOP, self.end_state, self.outcome)
             self.missing.tolerated[task] = None
         elif self.stop is not Stop.NONE:
-            return Step(self.ready()) if self._cleanups else NOTHING
+            return Step(self._ready_cleanups()) if self._cleanups else NOTHING
         elif entry.state not in _UNLOCKS and not is_called:
             return NOTHING
         return self._unlock(entry, is_renewed=is_renewed)
@@ -826,6 +838,8 @@ class DagRun(TaskGraph):
 
     def _stop(self, stop: Stop, state: State, outcome: Outcome) -> Step:
         is_first = self.stop is Stop.NONE
+        if stop is not self.stop:
+            self.calls.note_stop()
         if self.stop is not Stop.CANCEL:
             self.stop = stop
         if is_more_severe(state, self.end_state):
@@ -842,4 +856,4 @@ class DagRun(TaskGraph):
                 self._become_final(end)
                 ended.append(end)
         blocked = tuple(self._cleanups.own)
-        return Step(self.ready(), tuple(ended), blocked=blocked) if ended or blocked else NOTHING
+        return Step(self._ready_cleanups(), tuple(ended), blocked=blocked) if ended or blocked else NOTHING

@@ -33,6 +33,19 @@ WORDINGS = {
         "a repeated task gave start_dag other data than its earlier attempt, so the sub-dags of both attempts ran: ",
         "if that repeats work, keep times and random values out of the data",
     ),
+    Topic.DIVERGED: Wording(
+        "a restarted task has left its recorded path, so side effects may be repeated: ",
+        "get times, IDs and other changing values from a called task, seed samplers, and sort sets",
+    ),
+    Topic.REPLAYED_FILES: Wording(
+        "a restarted task shares files with its finished calls, so its result may be wrong: ",
+        "read and write such files only in called tasks",
+    ),
+    Topic.KEPT_AFTER_HANDLER: Wording(
+        "finished calls were kept, although an `except` clause had since called ",
+        "if that has undone them, run the workflow anew",
+    ),
+    Topic.UNFINISHED_CLEANUP: Wording("the cancelled run has not waited for the clean-up of ", "finish it by hand"),
     Topic.EXCLUDED: Wording(
         "tasks have run although an Action has excluded them: ",
         "any other parent or instance allows a task, so to choose a branch, call the tasks in a task with `if`",

@@ -42,8 +42,8 @@ def finished_entry(report: Finished, fold: DagRun, node: str) -> TaskEnded:
         state = State.CANCELLED
     elif state is State.FAILED and not fold.is_halted(task):
         retry = fold.history.failures[task] < fold.tasks.shapes[task].retries and not read_outcome(report).is_permanent
-    elif state is State.COMPLETED and fold.stop is Stop.NONE and fold.tasks.shapes[task].splits is not None:
-        rows = report.rows  # A run that is stopping starts no new attempts.
+    elif state is State.COMPLETED and fold.tasks.shapes[task].splits is not None:
+        rows = report.rows if fold.stop is Stop.NONE or fold.calls.survives_cancel(task) else None
     fields = (report.value, report.limit, report.reason, report.started_at, report.ended_at)
     follows = report.follows and rows is not None
     end = TaskEnded(

@@ -6,25 +6,32 @@ processes, and unique names in the run.
 Invariants:
 1. A caller has at most one call with each key, apart from superseded calls.
 2. A call ends when all its tasks and their instances have ended. The order of these ends follows from the log.
-3. After a failed attempt of the caller, its failed calls are superseded, unless they have `at_most_once`.
+3. After a failed attempt of the caller, its failed calls are superseded, unless they have `at_most_once`. If the
+   attempt may have undone anything, all its calls are *void* instead.
 4. When a caller must start again, its calls are *orphaned*. An open call stays so until the new attempt finds it, or
    until the lost attempt comes back with its node.
 """
 
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import assert_never
 
 from meshflow.core.run.call_paths import call_path
 from meshflow.core.run.needs import RunNeeds
 from meshflow.protocol import wire
+from meshflow.protocol.call_facts import CallFacts
 from meshflow.protocol.graph import DagSpec, Edge, TaskSpec
 from meshflow.protocol.job_adapter import read_loans
 from meshflow.protocol.needs import Loan
 from meshflow.protocol.noted_adapter import (
+    AwaitCancelled,
     CallChange,
     CallDropped,
+    CallerEnding,
+    CallFound,
+    CallsVoided,
 )
-from meshflow.protocol.outcomes import Cause
+from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State, TaskCalled, TaskEnded, Value
 from meshflow.protocol.structs import Struct, field
 
@@ -87,11 +94,33 @@ class Call(Struct, frozen=False):
     open_count: int
     lent: tuple[Loan, ...]
     """As in `TaskCalled`."""
+    facts: CallFacts | None
+    survives_cancel: bool
+    """Whether it cleans up, or is below such a call, and so runs in a cancelled run."""
     has_failure: bool = False
     is_superseded: bool = False
     is_dropped: bool = False
     restarts: int = 0
     """Those of its caller when the call was made, or last found."""
+    attempt: int = 0
+    """The attempt at its caller that has made it."""
+    is_void: bool = False
+    is_interrupted: bool = False
+    """Whether its caller was ending when it ended."""
+    is_after_stop: bool = False
+    """Whether the run was stopping when it ended."""
+    has_wait_below: bool = False
+    made_turn: int = 0
+    ended_turn: int = 0
+    ended_at: float = 0.0
+    cancelled_turn: int = 0
+    cancelled_at: float = 0.0
+    """As in `PastCall`."""
+
+    @property
+    def outlasts_ending(self) -> bool:
+        """Whether it cleans up for its own caller. `is_cleanup` is also true of all calls below such a call."""
+        return self.is_cleanup if self.facts is None else self.facts.is_cleanup
 
 
 class Caller(Struct, frozen=False):
@@ -110,6 +139,34 @@ class Caller(Struct, frozen=False):
     superseded_keys: dict[str, None] = field(default_factory=dict)
     unrepeatable_lent: tuple[Loan, ...] = ()
     """`Call.lent` of a call with `at_most_once`, or with such a call below it."""
+    made: list[Call] = field(default_factory=list)
+    """Its calls that are not void, in the order of their starts."""
+    turn: int = 0
+    """As in `PastCall`."""
+    failed_turn: int = 0
+    """The turn at which an attempt has last failed."""
+    is_repeatable: bool = True
+    """Whether no call below it has `at_most_once`."""
+    has_undone: bool = False
+    """Whether one of the calls in `made` may have undone others."""
+    ending: Outcome | None = None
+    """With which it ends after its clean-up; None: it goes on."""
+
+    def next_turn(self) -> int:
+        """Count an event."""
+        self.turn += 1
+        return self.turn
+
+    @property
+    def has_void_calls(self) -> bool:
+        """Whether any of these is still open."""
+        return bool(self.open) and next(iter(self.open.values())).is_void
+
+    @property
+    def has_unwound(self) -> bool:
+        """Whether its last call has cleaned up after an exception. A replay would lack what that has undone."""
+        facts = self.made[-1].facts if self.made else None
+        return facts is not None and facts.may_undo and facts.is_in_handler
 
 
 class TaskCalls:
@@ -127,6 +184,9 @@ class TaskCalls:
         """The ends of the called tasks that have not completed."""
         self.cleanups: dict[int, None] = {}
         """The open called tasks that a stop does not halt."""
+        self.with_handlers: dict[int, None] = {}
+        """The open callers that may want to clean up. They start again even in a stopping or cancelled run."""
+        self._is_stopping = False
         self.changed: dict[int, None] = {}
         """The callers that have ended an attempt, or have a newly ended call. The owner empties this."""
         self.records: dict[int, tuple[float, bytes, tuple[str, ...]]] = {}
@@ -155,11 +215,25 @@ class TaskCalls:
             is_repeatable=not any(task.at_most_once for task in dag.tasks.values()),
             open_count=count,
             lent=read_loans(entry.lent),
+            facts=entry.facts,
+            survives_cancel=(entry.facts is not None and entry.facts.is_cleanup) or self.survives_cancel(entry.caller),
+            attempt=attempt,
         )
         caller = self.callers.setdefault(entry.caller, Caller(first_attempt=attempt))
+        if call.key in caller.by_key:  # Version 0.4.0 has superseded more calls.
+            caller.by_key[call.key].is_superseded = True
         caller.by_key[call.key] = caller.open[call.key] = call
-        call.restarts = caller.restarts
+        caller.made.append(call)
+        caller.has_undone |= call.facts is not None and call.facts.may_undo
+        call.made_turn = caller.next_turn()
+        self._attach(call)
+        if any(task.takes_value for task in dag.tasks.values()):
+            for outer in self._calls_above(call.caller):
+                outer.has_wait_below = True
         if not call.is_repeatable:
+            for outer in (call, *self._calls_above(call.caller)):
+                outer.is_repeatable = False
+                self.callers[outer.caller].is_repeatable = False
             caller.unrepeatable[dag.local_names[dag.tasks[dag.result].name]] += 1
             above: Call | None = call
             while above is not None and above.lent:
@@ -173,6 +247,21 @@ class TaskCalls:
         task = dag.result
         while entry.kept_wait is not None and task in self.of_task:
             self._replayed[task], task = None, self.of_task[task].caller
+
+    def _attach(self, call: Call) -> None:
+        """The running attempt at its caller has made or found the call."""
+        call.restarts = self.callers[call.caller].restarts
+        if call.facts is not None and call.facts.has_handlers:
+            self.with_handlers[call.caller] = None
+
+    def _calls_above(self, task: int) -> Iterator[Call]:
+        while task in self.of_task:
+            yield self.of_task[task]
+            task = self.of_task[task].caller
+
+    def survives_cancel(self, task: int) -> bool:
+        """Whether any task of the run belongs to a call with this property."""
+        return task in self.of_task and self.of_task[task].survives_cancel
 
     def root_of(self, task: int) -> int:
         """The task or instance of the dag that is above a called task; for other tasks, the task itself."""
@@ -202,13 +291,29 @@ class TaskCalls:
             self.revision += 1
 
     def note_change(self, change: CallChange) -> None:
-        """The log says that a caller has found or dropped a call."""
-        call = self.of_task[change.task]
-        if isinstance(change, CallDropped):
-            call.is_dropped = True
-        else:
-            call.restarts = self.callers[call.caller].restarts
-            self.revision += 1
+        """Apply an entry of the log."""
+        match change:
+            case CallFound():
+                self._attach(self.of_task[change.task])
+                self.revision += 1
+            case CallDropped():
+                self.of_task[change.task].is_dropped = True
+            case AwaitCancelled():
+                call = self.of_task[change.task]
+                call.cancelled_turn = self.callers[call.caller].next_turn()
+                call.cancelled_at = change.at
+            case CallerEnding():
+                self.callers[change.task].ending = change.outcome
+                self.changed[change.task] = None
+            case CallsVoided():
+                self._void(change.task)
+            case _:
+                assert_never(change)
+
+    def note_stop(self) -> None:
+        """The run was stopped or cancelled."""
+        self._is_stopping = True
+        self.changed |= self.with_handlers
 
     def note_split(self, task: int, instances: Sequence[int], shapes: Sequence[TaskSpec]) -> None:
         """Any task of the run has got these instances, which already have the needs of their rows."""
@@ -217,6 +322,8 @@ class TaskCalls:
             return
         call.open_count += len(instances)
         self.of_task.update(dict.fromkeys(instances, call))
+        if call.survives_cancel:
+            self.cleanups.update(dict.fromkeys(instances))
         for instance in instances if call.lent else ():
             self._needs.borrow(instance, shapes[instance], call.lent)
 
@@ -230,6 +337,7 @@ class TaskCalls:
         """Any task of the run has ended. `mapped` is its mapped task, or the task itself."""
         if end.task in self.callers:
             self.changed[end.task] = None
+            self.with_handlers.pop(end.task, None)
             self.revision += 1
         if (call := self.of_task.get(end.task)) is None:
             return
@@ -247,6 +355,10 @@ class TaskCalls:
         caller = self.callers[call.caller]
         if not call.open_count and caller.open.get(call.key) is call:
             caller.ended.append(caller.open.pop(call.key))
+            call.ended_turn = caller.next_turn()
+            call.ended_at = end.ended_at
+            call.is_after_stop = self._is_stopping
+            call.is_interrupted = caller.ending is not None and not call.outlasts_ending
             self.changed[call.caller] = None
             if not any(self.specs[task].has_files for task in call.tasks):  # A step may have to make its files again.
                 call.payloads = {}
@@ -260,8 +372,27 @@ class TaskCalls:
     def supersede_failed(self, task: int) -> None:
         """An attempt at a task has failed (invariant 3)."""
         caller = self.callers.get(task)
-        for call in caller.ended if caller else ():
-            if call.has_failure and call.is_repeatable and not call.is_superseded:
+        if caller is None:
+            return
+        self.with_handlers.pop(task, None)
+        caller.ending = None
+        caller.failed_turn = caller.turn
+        if caller.has_undone:
+            self._void(task)
+        for call in caller.made:
+            call.cancelled_turn = 0
+            call.is_interrupted = False
+            if call.ended_turn and call.has_failure and call.is_repeatable and not call.is_superseded:
                 call.is_superseded = True
-                self.callers[task].superseded_keys[call.key] = None
-                del self.callers[task].by_key[call.key]
+                caller.superseded_keys[call.key] = None
+                del caller.by_key[call.key]
+
+    def _void(self, task: int) -> None:
+        caller = self.callers[task]
+        for call in caller.made:
+            call.is_void = True
+        caller.made.clear()
+        caller.by_key.clear()
+        caller.superseded_keys.clear()
+        caller.has_undone = False
+        self.changed[task] = None

@@ -22,7 +22,7 @@ from typing import assert_never
 
 from meshflow.core.run.counts import Counts
 from meshflow.core.run.needs import first_needs, of_rows
-from meshflow.core.run.notes import merged
+from meshflow.core.run.notes import merged, sentences
 from meshflow.core.run.packs import ends_of
 from meshflow.core.run.retries import retry_wait_s
 from meshflow.core.run.task_calls import CalledDag, called_dag, translate
@@ -39,7 +39,7 @@ from meshflow.protocol.noted_adapter import (
     read_noted,
 )
 from meshflow.protocol.outcome_adapter import read_outcome
-from meshflow.protocol.outcomes import PLAIN, Cause, Note, Outcome
+from meshflow.protocol.outcomes import PLAIN, Cause, Note, Outcome, Topic
 from meshflow.protocol.records import (
     Claimed,
     DagEnded,
@@ -252,6 +252,8 @@ class TaskTable(Struct, frozen=False, kw_only=True):
     """The mapped tasks whose split had to wait for all rows of their parents."""
     notes: tuple[Note, ...] = ()
     """The notes of all tasks so far."""
+    noted_steps: dict[tuple[Topic, str], None] = field(default_factory=dict)
+    """The topics and steps of the notes in `misfits`."""
     misfits: list[str] = field(default_factory=list)
     """What the owners have noted about packages and hosts."""
     is_claimed: bool = False
@@ -362,8 +364,11 @@ class TaskTable(Struct, frozen=False, kw_only=True):
                 self.tasks[task].label = above.label  # It tells the waits of a map apart.
             case NodeUnobserved():
                 self.has_unobserved_node = True
-            case Note(detail=detail):
-                self.misfits.append(detail)
+            case Note() as note:
+                text = next(sentences([note]), note.detail)
+                if not note.step or (note.topic, note.step) not in self.noted_steps:
+                    self.misfits.append(text)
+                self.noted_steps[note.topic, note.step] = None
 
     def _add_call(self, entry: TaskCalled) -> None:
         dag = called_dag(entry, len(self.tasks), [self.tasks[task].name for task in entry.arguments.values()])

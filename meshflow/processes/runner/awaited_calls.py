@@ -4,6 +4,7 @@
 import asyncio
 import heapq
 import threading
+from collections.abc import Callable
 from contextlib import suppress
 
 from meshflow.errors import MeshflowError
@@ -26,9 +27,12 @@ class EndFuture(asyncio.Future[None]):
 
 
 class AwaitedCalls:
-    """The awaited calls of one event loop."""
+    """The awaited calls of one event loop. `delay_before` is that of `Replay`."""
 
-    def __init__(self, ends: EndedCalls, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(
+        self, ends: EndedCalls, loop: asyncio.AbstractEventLoop, delay_before: Callable[[str], float | None] | None
+    ) -> None:
+        self._delay_before = delay_before
         self._ends, self._loop = ends, loop
         self._futures: dict[str, list[asyncio.Future[None]]] = {}
         self._ranks: list[int] = []
@@ -68,7 +72,14 @@ class AwaitedCalls:
         self._seen_count = seen_count
         while self._ranks and ends.order[self._ranks[0]] not in self._futures:
             heapq.heappop(self._ranks)
-        if self._ranks and (key := ends.order[self._ranks[0]]) in ends.by_key:
+        key = ends.order[self._ranks[0]] if self._ranks else ""
+        delay_s = None
+        if self._delay_before is not None and (self.is_awaited(key) if key else self._futures):
+            delay_s = self._delay_before(key)
+        if delay_s is not None:
+            self._is_scheduled = True
+            self._loop.call_later(delay_s, self._settle, _SETTLING_TURNS)
+        elif key in ends.by_key:
             self._resume(key)
             self._schedule()
         elif self._futures and not self._is_reading:

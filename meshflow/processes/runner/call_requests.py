@@ -10,6 +10,7 @@ from meshflow.ids import short_digest
 from meshflow.packing.bundles import Bundle
 from meshflow.processes.runner.call_settings import CallSettings
 from meshflow.protocol import wire
+from meshflow.protocol.call_facts import CallFacts
 from meshflow.protocol.task_calls import StartCall
 from meshflow.tasks.call_wiring import WiredCall, given_to, label_of
 from meshflow.tasks.wait_task import WaitTask
@@ -57,16 +58,14 @@ class CallRequests:
 
     def successor(self, identity: Identity) -> Identity:
         """The identity under which a call runs again if its end no longer holds."""
-        return identity._replace(key=self._counted(identity.key))
+        return identity._replace(key=f"{short_digest(identity.key.encode())}.1")
 
     def _counted(self, content: str) -> str:
         digest = short_digest(content.encode(errors="surrogatepass"))
         self._counts[digest] += 1
         return f"{digest}.{self._counts[digest]}"
 
-    def request(
-        self, call: WiredCall, identity: Identity, fingerprints: Fingerprints, *, is_cleanup: bool
-    ) -> StartCall:
+    def request(self, call: WiredCall, identity: Identity, fingerprints: Fingerprints, facts: CallFacts) -> StartCall:
         """The request that starts a call.
 
         Raises:
@@ -83,7 +82,9 @@ class CallRequests:
             )
         arguments = {name: each._key for name, each in call.arguments.items()}
         key, site, position = identity
-        return StartCall(key, site, encoded, payloads, arguments, label_of(call), is_cleanup, position)
+        return StartCall(
+            key, site, encoded, payloads, arguments, label_of(call), facts.is_cleanup, position, facts=facts
+        )
 
     def _pack(self, call: WiredCall, fingerprints: Fingerprints) -> tuple[dict[str, str], dict[str, bytes]]:
         """The digest of the bundle of each task, and the bundles."""

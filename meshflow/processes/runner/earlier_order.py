@@ -1,6 +1,6 @@
 """In the process of a caller: the calls that it has made before a retry (`core/retry/call_offers.py`)."""
 
-from meshflow.attempts.earlier_calls import REPEAT_ADVICE
+from meshflow.attempts.earlier_calls import REPEAT_ADVICE, UNDONE
 from meshflow.errors import UsageError
 from meshflow.protocol.earlier_calls import EarlierCalls
 
@@ -13,6 +13,10 @@ class EarlierOrder:
         self.ranks = {call.site: rank for rank, call in enumerate(self.calls)}
         self._unrepeatable: dict[str, set[str]] = {}
         """The sites of the unrepeatable calls that were not made again yet, by their names."""
+        self._undoing = {call.site for call in self.calls if call.may_undo}
+        self.handler_calls = {call.site: call.name for call in self.calls if call.is_in_handler}
+        """The same for the calls that have cleaned up, and for those in `except` clauses, with their names."""
+        self.has_found_any = False
         for call in self.calls:
             if call.is_unrepeatable:
                 self._unrepeatable.setdefault(call.name, set()).add(call.site)
@@ -22,11 +26,12 @@ class EarlierOrder:
         ranks = [rank for rank, call in enumerate(self.calls) if call.turn and call.wait is None]
         return sorted(ranks, key=lambda rank: self.calls[rank].turn)
 
-    def rank(self, name: str, key: str, site: str) -> int | None:
-        """The place of a new call in the earlier order of ends; None: it has none.
+    def rank(self, name: str, key: str, site: str, *, is_harmless: bool) -> int | None:
+        """The place of a new call in the earlier order of ends; None: it has none. `is_harmless`: the call only waits
+        or cleans up.
 
         Raises:
-            UsageError: the call may repeat a task with `at_most_once`.
+            UsageError: the call may repeat a task with `at_most_once`, or needs what a clean-up has undone.
         """
         if (rank := self.ranks.get(site)) is None:
             if self._unrepeatable.get(name):
@@ -34,6 +39,11 @@ class EarlierOrder:
                     f"task {name!r} was called with other arguments before the retry, and has at_most_once or has "
                     f"called such a task; {REPEAT_ADVICE}"
                 )
+            if self._undoing and self.has_found_any and not is_harmless:
+                raise UsageError(f"task {name!r} has a new call: {UNDONE}")
             return None
+        self.has_found_any = True
+        self._undoing.discard(site)
+        self.handler_calls.pop(site, None)
         self._unrepeatable.get(name, set()).discard(site)
         return rank if self.calls[rank].keeps_place(key) else None

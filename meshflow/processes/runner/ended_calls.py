@@ -43,12 +43,25 @@ class EndedCalls:
         """The ranks of the earlier results for which `kept_wait` has not waited yet."""
         while self._add(answer):
             answer = read(CALL, ReadEnds(self.count))
+        self.keeps_facts = answer.keeps_facts
+        self._has_void_calls = answer.has_void_calls
 
-    def expect(self, name: str, key: str, site: str) -> None:
+    def await_void_calls(self) -> None:
+        """Wait until the attempt before a fresh start has no open calls."""
+        while self._has_void_calls:
+            answer = self._read(AWAIT_CALLS, ReadEnds(self.count))
+            self._add(answer)
+            self._has_void_calls = answer.has_void_calls
+
+    def expect(self, name: str, key: str, site: str, *, is_harmless: bool = False) -> None:
         """The task makes this call. Raises as `EarlierOrder.rank`."""
         with self._changed:
-            if (rank := self._earlier.rank(name, key, site)) is not None:
+            if (rank := self._earlier.rank(name, key, site, is_harmless=is_harmless)) is not None:
                 self.ranks[key], self.order[rank] = rank, key
+
+    def unrepeated_handler_calls(self) -> list[str]:
+        """The tasks that an `except` clause has called before a retry, but not since, while other calls were kept."""
+        return [*self._earlier.handler_calls.values()] if self._earlier.has_found_any else []
 
     def kept_wait(self, site: str, after: Sequence[str]) -> ValueWait | None:
         """The answer that this call of `wait_for` has got before a retry. The person has judged the calls in `after`,

@@ -59,6 +59,8 @@ class NodeHost(RecordingHost, frozen=False, kw_only=True):
         task_context.task_number = self.number
         if attempt.may_call:
             calling.make_caller = partial(self._make_caller, attempt)
+            if attempt.job.directives.first_attempt:  # Even a replay that makes no call is compared with the record.
+                calling.caller = self._make_caller(attempt)
 
     def check_folders(self, record: bytes) -> Outcome:
         """As `task_folders.check_attempt`."""

@@ -402,7 +402,11 @@ class TaskRunner:
 
     def _failure(self, exc: BaseException, host: NodeHost | None, *, is_called: bool = False) -> AttemptEnd:
         """The outcome after any exception, also SystemExit and KeyboardInterrupt: a task must not end its process."""
-        if isinstance(exc, Terminated) or os.getpid() != self._pid:
+        if os.getpid() != self._pid:
+            raise exc
+        if isinstance(exc, Terminated):
+            if host is not None and host.caller is not None:
+                host.caller.await_cleanups()
             raise exc
         observer.record_versions()
         record = observer.end()

@@ -3,35 +3,44 @@
 Invariants:
 1. A task completes only after all its calls have ended, and only if it has read, awaited or cancelled each failed one.
 2. After `CallsRefused`, the task does not complete, even if its code catches the exception.
+3. A terminated task starts and cancels calls only if its owner says that it is ending.
+4. An ending task makes its first clean-up call after its other calls have ended.
 """
 
+import logging
 import sys
 import threading
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import AbstractContextManager, nullcontext, suppress
-from functools import cached_property, partial
-from types import CodeType
+import time
+import traceback
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from functools import partial
+from types import CodeType, FrameType
 from typing import TYPE_CHECKING, Any, NoReturn, Protocol, TypeVar
 
 from meshflow.attempts.attempt import AttemptEnd, TaskAttempt
+from meshflow.core.run.notes import sentences
 from meshflow.dependencies.observer import observer
 from meshflow.errors import RequestFailed, TaskFailed, UsageError
 from meshflow.fingerprints.fingerprint import Fingerprints
 from meshflow.ids import workflow_of
 from meshflow.models.action import Action
-from meshflow.models.call_site import is_in_cleanup
 from meshflow.models.dag_uses import may_inspect
 from meshflow.models.task_data import RETURNED, returned_by
 from meshflow.models.wiring import load_defaults, map_leaves
-from meshflow.packing.calls import RemoteTraceback
+from meshflow.packing.calls import RemoteTraceback, Terminated
 from meshflow.packing.datasets import dump_inline, load_data
 from meshflow.pickling import random_streams, run_data
 from meshflow.pickling.error_copies import unpickle_error, with_type_of
+from meshflow.processes.runner.call_describer import CallDescriber
 from meshflow.processes.runner.call_requests import CallRequests, Identity
+from meshflow.processes.runner.call_roles import Role, role_of_call
 from meshflow.processes.runner.call_settings import CallSettings
+from meshflow.processes.runner.caller_termination import CallerTermination
 from meshflow.processes.runner.ended_calls import EndedCalls
 from meshflow.protocol import wire
-from meshflow.protocol.outcomes import Cause, Outcome
+from meshflow.protocol.call_facts import PastCall
+from meshflow.protocol.outcomes import Cause, Note, Outcome, Topic
 from meshflow.protocol.records import State, Value
 from meshflow.protocol.requests import GetBlob
 from meshflow.protocol.structs import replace
@@ -46,18 +55,24 @@ from meshflow.protocol.task_calls import (
     CallStarted,
     CancelCall,
     ReadEnds,
+    ReadPastCalls,
     ReadValues,
     StartCall,
+    WarnOfReplay,
 )
 from meshflow.tasks.call_handle import CallHandle
-from meshflow.tasks.call_wiring import Scope, WiredCall, evaluated, wire_call
-from meshflow.tasks.callees import own_functions
+from meshflow.tasks.call_wiring import Scope, WiredCall, code_of, evaluated, wire_call
 from meshflow.tasks.deferred_calls import DeferredCalls, WorkflowCall
 from meshflow.tasks.mapping import with_own_streams
 from meshflow.tasks.step import Step
 
 if TYPE_CHECKING:
     from meshflow.processes.runner.awaited_calls import AwaitedCalls
+    from meshflow.processes.runner.replay import Replay
+
+_LOG = logging.getLogger(__name__)
+
+_MAX_WARNINGS = 4
 
 A = TypeVar("A", CallStarted, CallEnds)
 
@@ -67,7 +82,7 @@ class CallsRefused(BaseException):
 
 
 class RunStopping(CallsRefused):
-    """Ends a task whose calls cannot run, because its run is stopping."""
+    """Ends a task whose calls cannot run, because it must end, or its run is stopping."""
 
 
 class CallClient(Protocol):
@@ -97,6 +112,10 @@ class TaskCaller:
         self._settings = CallSettings(task, job, bundle)
         self._scope = Scope(load_defaults(attempt.call_defaults), self._settings.project, job.queue)
         self._requests = CallRequests(bundle, self._settings, repr(job.attempt) if job.needs.declared.named else "")
+        self._is_ending = False
+        self._termination = CallerTermination(client.ask_owner)
+        self._replay: Replay | None = None
+        """None: no earlier attempt has made calls."""
         self._ends = EndedCalls(
             self._read_ends,
             lambda key: client.ask(GetBlob(workflow_of(job.attempt.run), key)),
@@ -108,17 +127,73 @@ class TaskCaller:
         """The calls of `wait_for` whose handles were neither read nor passed on."""
         self._handled: set[str] = set()
         """The failed tasks whose errors were raised in this task."""
-        self._cleanups: list[str] = []
+        self._has_seen_failure = False
+        self._warnings: set[tuple[Topic, str]] = set()
+        self._cleanups: dict[str, None] = {}
         self._saved_data: set[str] = set()
         self._awaited: dict[object, AwaitedCalls] = {}
         self._awaited_keys: set[str] = set()
         self._refusal: CallsRefused | None = None
         self._forwarded = ""
-        self._task = task
+        self._describer = CallDescriber(task)
+        self._task_code = code_of(task)
         self._deferred = DeferredCalls()
+        if job.directives.first_attempt:
+            self._replay = self._read_record(attempt.defined_as)
 
     def _ask(self, kind: type[A], request: CallRequest, action: str = CALL) -> A:
-        return wire.decode(kind, self._client.ask_owner(action, wire.encode(request, is_sound=True)))
+        if self._termination.has_begun and not self._termination.allows_calls():
+            raise Terminated
+        answer = wire.decode(kind, self._client.ask_owner(action, wire.encode(request, is_sound=True)))
+        if answer.is_ending:
+            self._is_ending = True
+        return answer
+
+    # --- restarts ---
+
+    def _read_record(self, name: str) -> "Replay":
+        with _unobserved():
+            from meshflow.processes.runner.replay import Replay  # Most callers never restart.
+
+        self._ends.await_void_calls()
+        calls: list[PastCall] = []
+        has_more = self._ends.keeps_facts
+        while has_more:
+            answer = self._ask(CallEnds, ReadPastCalls(len(calls)))
+            calls += answer.past
+            has_more = answer.has_more
+        return Replay(name, calls, self._warn)
+
+    def _warn(self, note: Note) -> None:
+        subject = note.topic, note.step
+        if subject in self._warnings or len(self._warnings) >= _MAX_WARNINGS:
+            return
+        self._warnings.add(subject)
+        _LOG.warning("%s", *sentences([note]))
+        with suppress(RequestFailed):  # An owner of version 0.4.0 refuses.
+            self._ask(CallEnds, WarnOfReplay(note))
+
+    @property
+    def has_diverged(self) -> bool:
+        """Whether another restart would probably repeat calls."""
+        return self._replay is not None and self._replay.has_diverged
+
+    def _now(self) -> float:
+        """The time by the caller's clock (`loop_clock.py`)."""
+        clock = None if self._replay is None else self._replay.clock
+        return time.time() if clock is None else clock.now
+
+    def defers_termination(self, frame: FrameType | None) -> bool:
+        """SIGTERM has interrupted this frame. An exception would hit a clean-up, a replay, or a request that is on its
+        way, so there the task learns of its end through its calls."""
+        if not self._ends.keeps_facts or frame is None:
+            return False
+        modules = [str(each.f_globals.get("__name__")) for each, _ in traceback.walk_stack(frame)]
+        is_in_call = __name__ in modules or modules[0].startswith(("asyncio.", "meshflow.processes.runner."))
+        is_behind = self._replay is not None and self._replay.is_behind
+        is_deferred = (is_in_call or is_behind or self._refusal is not None) and not self._job.is_resumable
+        self._termination.begin(is_deferred=is_deferred)
+        return is_deferred
 
     def _read_ends(self, action: str, request: ReadEnds) -> CallEnds:
         if action == AWAIT_CALLS and self._may_suspend:
@@ -134,8 +209,7 @@ class TaskCaller:
         with _unobserved():
             from meshflow.processes.runner.suspending import plan_suspension  # Few callers need it.
 
-            has_diverged = getattr(self, "has_diverged", False)
-            suspension = plan_suspension(request, self._ends.count, self._ends.awaited, has_diverged=has_diverged)
+            suspension = plan_suspension(request, self._ends.count, self._ends.awaited, has_diverged=self.has_diverged)
         if suspension is not None:
             with suppress(RequestFailed):
                 self._client.ask_owner(SUSPEND, wire.encode(suspension))
@@ -157,16 +231,13 @@ class TaskCaller:
     ) -> CallHandle[Any]:
         """Call a workflow function. If the task might inspect the value instead, the start waits for its first use."""
         arguments = [*map(evaluated, arguments)]
-        if not may_inspect([code, *self._own_code]) or _handles_in([arguments, keywords]):
+        with _unobserved():
+            own_code = self._describer.own_code
+        if not may_inspect([code, *own_code]) or _handles_in([arguments, keywords]):
             return WorkflowCall(self._deferred, self.call(entry, arguments, keywords))
         copies = map_leaves((arguments, keywords), lambda leaf: leaf)
         make_dag = partial(entry, *copies[0], **copies[1])
         return self._deferred.add(self._prepare(entry, arguments, keywords, is_deferred=True), make_dag)
-
-    @cached_property
-    def _own_code(self) -> list[CodeType]:
-        with _unobserved():
-            return [function.__code__ for function in own_functions(self._task)]
 
     def _prepare(
         self,
@@ -181,58 +252,80 @@ class TaskCaller:
         given = with_own_streams(self._generator_uses, (*rest, *keywords.values()))
         arguments = (target, *given[: len(rest)])[: len(arguments)]
         call = wire_call(entry, arguments, dict(zip(keywords, given[len(rest) :], strict=True)), self._scope)
+        role = self._role_of(call)
+        is_stopped = isinstance(self._refusal, RunStopping)  # A stop lets running tasks finish.
+        is_failing = role.is_failing and not call.arguments and not is_stopped
+        if role.is_cleanup and (is_failing or self._is_ending or self._termination.has_begun):
+            self._cancel_open_calls()
         data = run_data.RunData()
         with self._lock, _unobserved(), run_data.collected(data):
             self._settings.complete_steps(call)
             fingerprints = self._settings.fingerprints()
             identity = self._requests.identify(call, fingerprints)
-            pack = partial(self._pack, call, identity, fingerprints)
+            pack = partial(self._pack, call, identity, fingerprints, role)
             if not is_deferred:
-                return partial(self._find_or_start, call, identity, pack, data)
+                return partial(self._find_or_start, call, role, identity, pack, data)
             request = pack()
         # The task may change its arrays before the call starts.
         data.blobs = {key: bytes(blob) for key, blob in data.blobs.items()}
-        return partial(self._find_or_start, call, identity, lambda: request, data)
+        return partial(self._find_or_start, call, role, identity, lambda: request, data)
 
-    def _pack(self, call: WiredCall, identity: Identity, fingerprints: Fingerprints) -> StartCall:
-        is_cleanup = isinstance(sys.exception(), RunStopping) or is_in_cleanup(sys._getframe())
-        return self._requests.request(call, identity, fingerprints, is_cleanup=is_cleanup)
+    def _role_of(self, call: WiredCall) -> Role:
+        role = role_of_call(self._task_code, has_seen_failure=self._has_seen_failure)
+        is_told_to_end = isinstance(self._refusal, RunStopping) or self._termination.has_begun
+        is_unwinding = is_told_to_end and role.is_in_handler and not isinstance(sys.exception(), Exception)
+        if is_unwinding or all(task.runs_always for task in call.tasks):
+            return role._replace(is_cleanup=True, may_undo=True)
+        return role
+
+    def _pack(self, call: WiredCall, identity: Identity, fingerprints: Fingerprints, role: Role) -> StartCall:
+        facts = self._describer.facts(call, role, self._now())
+        return self._requests.request(call, identity, fingerprints, facts)
 
     def _find_or_start(
-        self, call: WiredCall, identity: Identity, pack: Callable[[], StartCall], data: run_data.RunData
+        self, call: WiredCall, role: Role, identity: Identity, pack: Callable[[], StartCall], data: run_data.RunData
     ) -> CallHandle[Any]:
         with self._lock, _unobserved(), run_data.collected(data):
-            while True:
-                self._expect(call, identity)
-                if (end := self._ends.by_key.get(identity.key)) is None:
-                    request = replace(pack(), key=identity.key)
-                    started = self._start(request, data)
-                    if request.is_cleanup or all(task.runs_always for task in call.tasks):
-                        self._cleanups.append(identity.key)
-                    end = self._ends.first([identity.key]) if started.has_ended else None
-                if end is None or not self._is_outdated(end):
-                    break
-                identity = self._requests.successor(identity)
-            name = started.name if end is None else end.name
-            self._track(identity.key, call)
-        return CallHandle(name, self, identity.key, identity.site)
+            with self._refusing():
+                key = identity.key if self._replay is None else self._valid_key(self._replay, identity)
+                self._ends.expect(call.dag.result_task, key, identity.site, is_harmless=role.may_undo or call.is_wait)
+            end = self._ends.by_key.get(key)
+            if self._replay is not None and key in self._replay.calls:
+                self._replay.note_found(key, has_ended=end is not None)
+            if end is None:
+                name = self._start_checked(call, replace(pack(), key=key), data, is_repeated=key != identity.key)
+            else:
+                name = end.name
+            self._track(key, call)
+        return CallHandle(name, self, key, identity.site)
 
-    def _expect(self, call: WiredCall, identity: Identity) -> None:
+    @contextmanager
+    def _refusing(self) -> Iterator[None]:
         try:
-            self._ends.expect(call.dag.result_task, identity.key, identity.site)
+            yield
         except UsageError as refusal:
             self._refuse(CallsRefused(str(refusal)))
 
-    def _is_outdated(self, end: CallEnd) -> bool:
-        """Whether the call of an earlier attempt must run again."""
-        if not end.files:
-            return False
-        from meshflow.processes.runner.changed_files import first_changed_file  # Few callers need it.
+    def _valid_key(self, replay: "Replay", identity: Identity) -> str:
+        """The key of the past call that stands for this one, or else the key under which it must run."""
+        while True:
+            successor = self._requests.successor(identity)
+            is_replaced = successor.key in replay.calls or successor.key in self._ends.by_key
+            if not is_replaced and not replay.must_repeat(identity.key, self._ends.by_key.get(identity.key)):
+                return identity.key
+            replay.note_replaced(identity.key)
+            identity = successor
 
-        if (change := first_changed_file(end.files)) and not end.is_repeatable:
-            problem = f"task {end.name!r} has at_most_once or has called such a task, so it cannot run again"
-            self._refuse(CallsRefused(f"{problem}, but its caller has started again, and {change}"))
-        return bool(change)
+    def _start_checked(self, call: WiredCall, request: StartCall, data: run_data.RunData, *, is_repeated: bool) -> str:
+        """Start a call, or attach to an open one. Returns its name."""
+        if self._replay is None or request.key in self._replay.calls:
+            return self._start(request, data).name
+        assert request.facts is not None
+        with self._refusing():
+            self._replay.check_new(call.dag.result_task, request.facts)
+        name = self._start(request, data).name
+        self._replay.note_new(call.dag.result_task, request.facts, is_expected=is_repeated or call.is_sleep)
+        return name
 
     def _start(self, request: StartCall, data: run_data.RunData) -> CallStarted:
         if kept_wait := self._ends.kept_wait(request.site, [*request.arguments.values()]):
@@ -244,7 +337,11 @@ class TaskCaller:
             started = self._ask(CallStarted, request)
         except RequestFailed as refusal:
             self._refuse(CallsRefused(str(refusal)))
-        return started if started.name else self._refuse(RunStopping())
+        if not started.name:
+            self._refuse(RunStopping())
+        if request.is_cleanup:
+            self._cleanups[request.key] = None
+        return started
 
     def _track(self, key: str, call: WiredCall) -> None:
         self._unread[key] = None
@@ -255,10 +352,26 @@ class TaskCaller:
         if call.is_wait:
             self._unused_waits[key] = None
 
-    def cancel(self, key: str, *, is_dropped: bool = False) -> None:
+    def cancel(self, key: str) -> None:
         """End a call early. Its failure, and the failures that follow from it, count as read."""
         if key not in self._ends.by_key:
-            self._ask(CallEnds, CancelCall(key, is_dropped))
+            self._ask(CallEnds, CancelCall(key))
+        self._mark_read(key)
+
+    def _cancel_open_calls(self) -> None:
+        """Invariant 4. Later calls go first, because they may wait for what the earlier ones hold."""
+        keys = [key for key in [*self._unread] if key not in self._ends.by_key and key not in self._cleanups]
+        for key in reversed(keys):
+            self._ask(CallEnds, CancelCall(key))
+        for key in keys:
+            self._mark_read(key)
+
+    def _cancel_await(self, key: str) -> None:
+        past = None if self._replay is None else self._replay.calls.get(key)
+        if past is None or not past.cancelled_turn or not past.ended_turn:
+            self._ask(CallEnds, CancelCall(key, is_dropped=True, at=self._now()))
+        if self._replay is not None:
+            self._replay.cancelled.add(key)
         self._mark_read(key)
 
     # --- results ---
@@ -277,15 +390,20 @@ class TaskCaller:
             from meshflow.processes.runner.awaited_calls import AwaitedCalls
 
         if (loop := asyncio.get_running_loop()) not in self._awaited:
-            self._awaited[loop] = AwaitedCalls(self._ends, loop)
+            delay_before = None if self._replay is None else self._replay.delay_before
+            self._awaited[loop] = AwaitedCalls(self._ends, loop, delay_before)
         self._awaited_keys.add(key)
         future = self._awaited[loop].ended(key)
         try:
             await future
         except asyncio.CancelledError:
             if future.cancels_call and not any(each.is_awaited(key) for each in [*self._awaited.values()]):
-                self.cancel(key, is_dropped=True)
+                self._cancel_await(key)
             raise
+        failure = self._ends.first([key]).failure
+        if self._is_ending and failure is not None and failure.facts.cause is Cause.RUN_STOPPED:
+            self._refusal = self._refusal or RunStopping()
+            raise asyncio.CancelledError  # As after SIGTERM.
 
     def result(self, key: str) -> Any:
         """Wait for a call, and return its result. Raises the error of its failed task."""
@@ -299,6 +417,9 @@ class TaskCaller:
 
     def _mark_read(self, key: str) -> CallEnd:
         end = self._ends.first([key])
+        if self._replay is not None:
+            with self._lock, _unobserved():
+                self._replay.note_end(end)
         self._unread.pop(key, None)
         self._unused_waits.pop(key, None)
         if end.failure is not None:
@@ -308,6 +429,7 @@ class TaskCaller:
     def _completed(self, key: str) -> CallEnd:
         end = self._mark_read(key)
         if end.failure is not None:
+            self._has_seen_failure = True
             raise self._error_of(end.failure)
         return end
 
@@ -379,12 +501,19 @@ class TaskCaller:
             error = error.__cause__ or (error.exceptions[0] if isinstance(error, BaseExceptionGroup) else None)
         return getattr(error, "called_task", "")
 
-    def conclude(self, ended: AttemptEnd) -> AttemptEnd:
-        """The end of the attempt, as the owner must learn it. Clean-up calls end first, because they may need an
-        instrument that this task or its callers hold."""
+    def await_cleanups(self) -> None:
+        """Clean-up calls end before their caller: they may need its instrument, and a retry must follow them."""
         with suppress(RequestFailed):
-            for key in self._cleanups if self._job.needs.declared.named or self._job.called else ():
+            for key in [*self._cleanups] if self._termination.allows_calls() else ():
                 self._ends.first([key])
+
+    def conclude(self, ended: AttemptEnd) -> AttemptEnd:
+        """The end of the attempt, as the owner must learn it."""
+        self.await_cleanups()
+        if self._replay is not None and self._refusal is None:
+            self._replay.finish(has_returned=ended.state is State.COMPLETED)
+        for name in self._ends.unrepeated_handler_calls() if ended.state is State.COMPLETED else ():
+            self._warn(Note(Topic.KEPT_AFTER_HANDLER, repr(name), name))
         if isinstance(self._refusal, RunStopping):
             outcome = Outcome(Cause.RUN_STOPPED, "its calls could not go on, because its run was ending")
             return AttemptEnd(

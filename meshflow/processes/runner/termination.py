@@ -10,6 +10,7 @@ from contextlib import suppress
 from types import FrameType
 from typing import NoReturn
 
+from meshflow.models import calling
 from meshflow.packing.calls import Terminated
 
 _mask_before_fork: dict[int, set[int]] = {}
@@ -36,11 +37,12 @@ def exit_terminated() -> NoReturn:
     raise AssertionError("SIGTERM did not end the process")
 
 
-def _raise_terminated(number: int, frame: FrameType | None) -> NoReturn:
+def _raise_terminated(number: int, frame: FrameType | None) -> None:
     # One signal is enough, and a second one would interrupt the clean-up. SIG_IGN is not used, because child programs
     # would inherit it.
     signal.signal(signal.SIGTERM, lambda *_: None)
-    raise Terminated
+    if calling.caller is None or not calling.caller.defers_termination(frame):
+        raise Terminated
 
 
 def _block() -> None:

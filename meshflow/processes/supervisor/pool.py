@@ -282,7 +282,13 @@ class Pool:
         """Send SIGTERM to the process and all its child processes, and SIGKILL after `grace_s`."""
         self.withdraw(process)
         self._link_of(process).command(Command.TERMINATE, process.number)
-        self._kill_later(process, grace_s)
+        process.timers.append(self._loop.call_later(grace_s, self._end_grace, process, grace_s))
+
+    def _end_grace(self, process: TaskProcess, grace_s: float) -> None:
+        if process.caller_grace.extend(self._loop.time()):
+            process.timers.append(self._loop.call_later(grace_s, self._end_grace, process, grace_s))
+        else:
+            self._kill_later(process, 0.0)
 
     def kill(self, process: TaskProcess) -> None:
         """Send SIGKILL to the process. Its child processes are killed after its death."""

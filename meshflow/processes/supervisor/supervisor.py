@@ -39,6 +39,7 @@ from meshflow.processes.ipc.frames import (
 from meshflow.processes.supervisor import split
 from meshflow.processes.supervisor.allocation import Allocator
 from meshflow.processes.supervisor.assignment import Assignment
+from meshflow.processes.supervisor.caller_grace import end_request
 from meshflow.processes.supervisor.launcher import ProcessExit
 from meshflow.processes.supervisor.pool import Pool, SupervisorSettings
 from meshflow.processes.supervisor.preparation import Preparation
@@ -66,7 +67,8 @@ from meshflow.protocol.requests import (
 )
 from meshflow.protocol.software import Fit
 from meshflow.protocol.structs import replace
-from meshflow.protocol.task_calls import CALL
+from meshflow.protocol.suspension import AWAIT_SUSPENDABLE
+from meshflow.protocol.task_calls import AWAIT_CALLS, CALL, END_CALLS
 from meshflow.system.error_analysis import classify_error, exit_error, with_error_output
 from meshflow.system.memory_file import MemoryFile
 from meshflow.values.pending_file import PendingFile
@@ -236,6 +238,7 @@ class Supervisor:
             answers = wire.encode(StoreAnswers(call, (result,), error), is_sound=True)
         except UsageError as problem:
             answers = wire.encode(StoreAnswers(call, (None,), f"the answer cannot be handed on: {problem}"))
+        process.caller_grace.note_answer(call, error)
         process.send(Reply(call, answers))
 
     def notify_stopping(self, attempt: Attempt) -> None:
@@ -270,6 +273,10 @@ class Supervisor:
         if process := self._process_of(attempt):
             if process.kill_outcome and attempt == self._jobs[attempt].attempt:
                 self._jobs[attempt].pending_kills = {**self._jobs[attempt].pending_kills, attempt: outcome}
+                process.caller_grace.revoke()
+                if is_abrupt:  # It is suspended in its clean-up.
+                    process.kill_outcome = outcome
+                    self._pool.kill(process)
                 return
             self._pool.suspect_hang(process)
             self._allocator.requeue(self._allocator.settle(process))
@@ -535,8 +542,10 @@ class Supervisor:
                 if not isinstance(arguments, dict):
                     raise PeerError(f"the arguments of signal {action!r} are no dict")
                 if head is not None and number == head.number:
-                    head.is_calling |= action == CALL
-                    self._events.signal(head.attempt, call, action, arguments, data)
+                    if action in (CALL, AWAIT_CALLS, AWAIT_SUSPENDABLE, END_CALLS):
+                        self._call_signal(process, head, call, action, arguments)
+                    else:
+                        self._events.signal(head.attempt, call, action, arguments, data)
             case StoreCall(number, call, encoded):
                 request = wire.decode(TaskRequest, encoded)
                 assert isinstance(request, TaskRequest), request
@@ -545,6 +554,19 @@ class Supervisor:
                     self._events.store_request(head.attempt, call, request)
             case _:
                 raise PeerError(f"a {type(frame).__name__} at the wrong time")
+
+    def _call_signal(
+        self, process: TaskProcess, head: Assignment, call: int, action: str, arguments: dict[str, object]
+    ) -> None:
+        """A caller whose node stops will start again, so it may undo nothing."""
+        head.is_calling = True
+        if process.kill_outcome is _NODE_STOPPED:
+            self.answer(head.attempt, call, None, _NODE_STOPPED.summary)
+            return
+        process.caller_grace.note_signal(call, action)
+        if action == END_CALLS:
+            arguments = end_request(process.kill_outcome)
+        self._events.signal(head.attempt, call, action, arguments, None)
 
     # --- how processes and tasks end ---
 
@@ -562,6 +584,8 @@ class Supervisor:
             # dead.
             self._pool.kill(process)
             return
+        if head.is_calling:
+            process.caller_grace.note_task_end()
         large = process.large_value(ended) if ended.file_bytes else None
         process.capture.end(is_more=ended.is_last)
         attempt, error_tail = head.attempt, process.capture.error_tail

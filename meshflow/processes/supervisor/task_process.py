@@ -16,6 +16,7 @@ import socket
 import stat
 from collections import deque
 from contextlib import ExitStack, suppress
+from functools import cached_property
 from typing import Protocol
 
 from meshflow.errors import PeerError
@@ -36,6 +37,7 @@ from meshflow.processes.ipc.frames import (
     pieces,
 )
 from meshflow.processes.supervisor.assignment import WARM, Assignment
+from meshflow.processes.supervisor.caller_grace import CallerGrace
 from meshflow.processes.supervisor.capture import Capture
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.jobs import ChainJob, DagJob, GroupJob
@@ -183,6 +185,11 @@ class TaskProcess:
         self._unsent: deque[memoryview] = deque()
         self._channel.setblocking(False)
         loop.add_reader(self._channel.fileno(), self._read)
+
+    @cached_property
+    def caller_grace(self) -> CallerGrace:
+        """For its tasks that call tasks."""
+        return CallerGrace()
 
     @property
     def head(self) -> Assignment | None:

@@ -1,0 +1,105 @@
+"""Cancels calls, and lets callers clean up before they end (`docs/internals/task-calls.md`).
+
+Invariants:
+1. That a caller must end is in the log. So the caller cleans up even if it must first start again.
+2. The open calls of an ending or ended caller are cancelled, except those that clean up. In a stopping run, the calls
+   of an ended caller finish.
+3. A restarted caller gets no SIGTERM while it replays, because it would clean up after an earlier part of its work.
+4. A cancelled run ends, even if its clean-up does not.
+"""
+
+import math
+
+from meshflow.core.owner.attempts import Attempts
+from meshflow.core.owner.scheduler import DagScheduler
+from meshflow.core.run.task_calls import Call, Caller
+from meshflow.protocol.effects import Send
+from meshflow.protocol.messages import Cancel
+from meshflow.protocol.noted_adapter import CallerEnding, as_noted
+from meshflow.protocol.outcome_adapter import with_outcome
+from meshflow.protocol.outcomes import Cause, Note, Outcome, Topic
+from meshflow.protocol.records import State, Stop, TaskEnded
+
+CANCEL_PATIENCE_S = 60.0
+"""A cancelled run waits this long for the next of its callers to finish its clean-up."""
+
+
+class CallEndings:
+    """For the dag run of `scheduler`."""
+
+    def __init__(self, scheduler: DagScheduler, attempts: Attempts) -> None:
+        self.caught_up: dict[int, int] = {}
+        """For each restarted caller, the last attempt that has come to the end of its ended calls."""
+        self.give_up_at = math.inf
+        self._scheduler = scheduler
+        self._attempts = attempts
+        self._fold = scheduler.fold
+        self._fewest_callers = math.inf
+
+    def end_caller(self, task: int, outcome: Outcome, *, is_terminated: bool = False) -> None:
+        """Let a caller clean up, and then end with this outcome. `is_terminated`: it has got SIGTERM already."""
+        fold = self._fold
+        caller = fold.calls.callers[task]
+        if fold.states[task].is_final or caller.ending is not None:
+            return
+        self._scheduler.record(as_noted(CallerEnding(task, outcome)))
+        if is_terminated or task not in self._scheduler.active:
+            return
+        attempt, node = self._scheduler.active.get(task)
+        if not caller.restarts or self.caught_up.get(task) == attempt.attempt:  # invariant 3
+            self._scheduler.log.add(then=[Send(node, Cancel((attempt,)))])
+
+    def update(self, task: int, caller: Caller) -> None:
+        """Cancel the calls that a caller no longer wants (invariant 2)."""
+        fold = self._fold
+        name = fold.tasks.names[task]
+        if fold.stop is Stop.CANCEL and task in fold.calls.with_handlers and not fold.is_cleanup(task):
+            self.end_caller(task, Outcome(Cause.KILLED, "cancelled"))
+        if fold.states[task].is_final:
+            unwanted = [call for call in caller.open.values() if not call.is_cleanup and fold.stop is Stop.NONE]
+            why = f"its caller {name!r} has ended"
+        elif caller.ending is not None:
+            unwanted = [call for call in caller.open.values() if not call.outlasts_ending]
+            why = f"its caller {name!r} must end"
+        elif caller.has_void_calls:
+            unwanted = [call for call in caller.open.values() if call.is_void and not call.outlasts_ending]
+            why = f"its caller {name!r} starts afresh"
+        else:
+            return
+        for call in unwanted:
+            self.cancel(call, f"cancelled, because {why}")
+
+    def cancel(self, call: Call, why: str) -> None:
+        """Later tasks go first, so that no cancellation makes a task of the call ready."""
+        fold = self._fold
+        outcome = Outcome(Cause.ABANDONED, why)
+        for task in reversed([each for own in call.tasks for each in (own, *fold.instances(own))]):
+            if task in fold.calls.with_handlers:
+                self.end_caller(task, outcome)
+            else:
+                self._end_at_once(task, outcome)
+
+    def _end_at_once(self, task: int, outcome: Outcome) -> None:
+        if self._fold.states[task].is_final:
+            return
+        active = self._scheduler.active
+        self._scheduler.unqueue((task,))
+        running = active.take(task) if task in active else None
+        end = TaskEnded(task, running[0].attempt if running else 0, State.CANCELLED)
+        self._scheduler.record(with_outcome(end, outcome))
+        if running:
+            self._attempts.cancel(running[:1], running[1])
+
+    def limit_cleanup(self, now: float) -> None:
+        """Invariant 4. The run is cancelled."""
+        calls = self._fold.calls
+        if len(calls.with_handlers) < self._fewest_callers:
+            self._fewest_callers = len(calls.with_handlers)
+            self.give_up_at = now + CANCEL_PATIENCE_S
+        if now < self.give_up_at:
+            return
+        self.give_up_at = math.inf
+        for task in sorted({*calls.with_handlers, *calls.cleanups}, reverse=True):
+            note = Note(Topic.UNFINISHED_CLEANUP, repr(self._fold.tasks.names[task]))
+            why = f"cancelled, because the clean-up took more than {CANCEL_PATIENCE_S:g} s"
+            self._end_at_once(task, Outcome(Cause.ABANDONED, why, notes=(note,)))

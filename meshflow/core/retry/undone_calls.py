@@ -1,0 +1,63 @@
+"""Keeps a retry from building on calls that their caller has undone.
+
+Invariants:
+1. A caller that has cleaned up and has not completed starts afresh: no call below it is kept.
+2. If it has completed, its calls are kept, but those before its last clean-up cannot run again alone.
+"""
+
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
+
+from meshflow.protocol.earlier_calls import EarlierCall, EarlierTask
+from meshflow.protocol.structs import replace
+
+
+class MadeCall(NamedTuple):
+    """A call in the log."""
+
+    may_undo: bool
+    paths: list[str]
+    """Those of its tasks."""
+
+
+class UndoneCalls:
+    """Changes the `tasks` and `calls` of a `CallArchive` that has read its log."""
+
+    def __init__(self, tasks: dict[str, EarlierTask], calls: dict[str, dict[str, EarlierCall]]) -> None:
+        self.voided: dict[str, None] = {}
+        """The paths of the tasks that have lost their results."""
+        self._tasks = tasks
+        self._calls = calls
+        self._children: dict[str, list[str]] = {}
+        for task in tasks.values():
+            self._children.setdefault(task.caller, []).append(task.path)
+
+    def has_undone(self, caller: str) -> bool:
+        """Whether the task with this path has cleaned up."""
+        return any(call.may_undo for call in self._calls.get(caller, {}).values())
+
+    def start_afresh(self, caller: str) -> None:
+        """Invariant 1."""
+        below = [*self._with_descendants(self._children.get(caller, ()))]
+        for path in below:
+            if self._tasks[path].end is not None:
+                self.voided[path] = None
+            self._tasks[path] = replace(self._tasks[path], end=None, undone_by="")
+        for calls in filter(None, map(self._calls.get, (caller, *below))):
+            for site, call in calls.items():
+                calls[site] = replace(call, has_ended=False, wait=None, may_undo=False, is_in_handler=False)
+
+    def protect(self, caller: str, made: list[MadeCall]) -> None:
+        """Invariant 2. The first call needs no earlier one."""
+        last = max((index for index, call in enumerate(made) if call.may_undo), default=0)
+        enclosed = made[1:last]
+        paths = [path for call in enclosed if not call.may_undo for path in call.paths if path in self._tasks]
+        for path in self._with_descendants(paths):
+            if path not in self._calls:
+                self._tasks[path] = replace(self._tasks[path], undone_by=caller)
+
+    def _with_descendants(self, paths: Iterable[str]) -> Iterator[str]:
+        worklist = [*paths]
+        for path in worklist:
+            yield path
+            worklist += self._children.get(path, ())

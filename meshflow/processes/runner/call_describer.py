@@ -1,0 +1,74 @@
+"""Collects the `CallFacts` for the calls of one attempt."""
+
+import time
+from collections.abc import Iterator
+from functools import cached_property
+from itertools import islice
+from types import CodeType
+
+from meshflow.dependencies.observer import observer
+from meshflow.fingerprints.digest import digest_of
+from meshflow.interpreter import byte_code
+from meshflow.labels import value_label
+from meshflow.models.task import BaseTask
+from meshflow.models.wiring import ValueOf
+from meshflow.processes.runner.call_roles import Role
+from meshflow.protocol.call_facts import CallFacts
+from meshflow.protocol.dependencies import Kind
+from meshflow.tasks.call_wiring import WiredCall, named_arguments
+from meshflow.tasks.callees import own_functions
+
+_MAX_ARGUMENTS = 16
+_MAX_READS = 16
+_DIGITS = 8
+_SCALARS = (int, float, str, type(None))
+
+
+class CallDescriber:
+    """For the running attempt at `task`."""
+
+    def __init__(self, task: BaseTask) -> None:
+        self._task = task
+        self._events = observer.events
+        self._event_count = len(self._events)
+        self._reads: set[str] = set()
+
+    @cached_property
+    def own_code(self) -> list[CodeType]:
+        """Of the functions that the task may run in its own process."""
+        return [function.__code__ for function in own_functions(self._task)]
+
+    @cached_property
+    def _has_handlers(self) -> bool:
+        return any(code.co_exceptiontable for own in self.own_code for code in byte_code.nested(own))
+
+    def facts(self, call: WiredCall, role: Role, now: float) -> CallFacts:
+        """`now` is the time by the caller's clock."""
+        return CallFacts(
+            at=now,
+            lag_s=time.time() - now,
+            arguments=tuple(_arguments(call)),
+            has_handlers=role.has_handlers or self._has_handlers,
+            is_cleanup=role.is_cleanup,
+            may_undo=role.may_undo and not call.is_wait,
+            is_in_handler=role.is_in_handler,
+            reads=self._new_reads(),
+        )
+
+    def _new_reads(self) -> tuple[str, ...]:
+        events = self._events[self._event_count :]
+        self._event_count += len(events)
+        paths = sorted({event.name for event in events if event.kind is Kind.READ} - self._reads)[:_MAX_READS]
+        self._reads.update(paths)
+        return tuple(paths)
+
+
+def _arguments(call: WiredCall) -> Iterator[tuple[str, str, str]]:
+    """A sole argument that may be large gets no digest: if no other one differs, it does."""
+    values = dict(islice(named_arguments(call), _MAX_ARGUMENTS))
+    for name, value in values.items():
+        if isinstance(value, ValueOf) and value.task in call.arguments:
+            values[name] = f"<{call.arguments[value.task].name}>"
+    large = [name for name, value in values.items() if not isinstance(value, _SCALARS)]
+    for name, value in values.items():
+        yield name, value_label(name, value), "" if large == [name] else digest_of(value)[:_DIGITS]

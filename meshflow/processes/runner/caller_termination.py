@@ -1,0 +1,48 @@
+"""What SIGTERM does to a task that calls tasks. Only its node and its owner know whether the task is ending, and must
+clean up, or will start again, and must undo nothing."""
+
+import _thread
+import signal
+import threading
+from collections.abc import Callable
+
+from meshflow.errors import RequestFailed
+from meshflow.processes.runner import termination
+from meshflow.protocol.task_calls import END_CALLS
+
+
+class CallerTermination:
+    """`ask_owner` is that of a `CallClient`."""
+
+    def __init__(self, ask_owner: Callable[[str, bytes], bytes]) -> None:
+        self.has_begun = False
+        self._ask_owner = ask_owner
+        self._is_answered = threading.Event()
+        self._is_ending = False
+        self._must_exit = False
+
+    def begin(self, *, is_deferred: bool) -> None:
+        """For the signal handler. `is_deferred`: it raises nothing, so the task learns of its end through its calls."""
+        self.has_begun = True
+        signal.signal(signal.SIGTERM, self._exit_if_refused)
+        _thread.start_new_thread(self._ask, (is_deferred,))  # The interrupted code may hold any lock.
+
+    def _ask(self, is_deferred: bool) -> None:
+        try:
+            self._ask_owner(END_CALLS, b"")
+            self._is_ending = True
+        except (RequestFailed, OSError):
+            if is_deferred:
+                self._must_exit = True
+                signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGTERM)
+        finally:
+            self._is_answered.set()
+
+    def _exit_if_refused(self, *_: object) -> None:
+        """No `finally` runs, as in a suspension."""
+        if self._must_exit:
+            termination.exit_terminated()
+
+    def allows_calls(self) -> bool:
+        """Whether the task may still start and cancel calls. This may wait for the owner."""
+        return not self.has_begun or (self._is_answered.wait() and self._is_ending)

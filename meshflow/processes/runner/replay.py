@@ -1,0 +1,235 @@
+"""Compares the calls of a restarted caller with those of its earlier attempts (`docs/internals/task-calls.md`).
+
+Invariant: a past call is a fact. If it runs again all the same, or if the caller does not make it again, the run gets a
+warning; `at_most_once` refuses.
+"""
+
+import math
+import sys
+from collections import OrderedDict
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING
+
+from meshflow.errors import UsageError
+from meshflow.processes.runner import idleness
+from meshflow.processes.runner.changed_files import ChangedFiles
+from meshflow.protocol.call_facts import CallFacts, PastCall
+from meshflow.protocol.outcomes import Note, Topic
+from meshflow.protocol.task_calls import CallEnd
+
+if TYPE_CHECKING:
+    from meshflow.processes.runner.loop_clock import LoopClock
+
+
+class Replay:
+    """For the task named `caller`, whose earlier attempts have made `calls` in this order."""
+
+    def __init__(self, caller: str, calls: Sequence[PastCall], warn: Callable[[Note], None]) -> None:
+        self.calls = {call.key: call for call in calls}
+        self.cancelled: set[str] = set()
+        """The keys of the calls whose awaits this attempt has cancelled."""
+        self._caller = caller
+        self._warn = warn
+        self._found: set[str] = set()
+        self._missing = OrderedDict((call.key, call) for call in self.calls.values() if not call.is_optional)
+        """The past calls that this attempt has not made yet."""
+        self._unrepeatable: dict[str, dict[str, PastCall]] = {}
+        """Those of them with `at_most_once`, by their names and keys."""
+        for call in self._missing.values():
+            if not call.is_repeatable:
+                self._unrepeatable.setdefault(call.name, {})[call.key] = call
+        self._substitutes: dict[str, CallFacts] = {}
+        """By name, the first new call that was made while past ones were missing."""
+        self._latest_turn = 0.0
+        """Of the calls that this attempt has made. A new call is later than all others."""
+        self._has_repeated = False
+        self._running: set[str] = set()
+        """The calls that were open when they were found."""
+        self._files = ChangedFiles({path for call in calls if call.facts for path in call.facts.reads})
+        self._clocks: dict[object, LoopClock] = {}
+
+    @property
+    def has_diverged(self) -> bool:
+        """Whether another restart would probably repeat calls."""
+        return self._has_repeated or bool(self._missing and self._substitutes)
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether an earlier attempt has come further."""
+        return bool(self._missing) and self._latest_turn < math.inf
+
+    @property
+    def clock(self) -> "LoopClock | None":
+        """That of the running event loop, if a call was found in it."""
+        return self._clocks.get(_running_loop())
+
+    def delay_before(self, key: str) -> float | None:
+        """As `LoopClock.delay_before`."""
+        return None if self.clock is None else self.clock.delay_before(self.calls.get(key))
+
+    # --- each call ---
+
+    def must_repeat(self, key: str, end: CallEnd | None) -> bool:
+        """Whether the past call with this key cannot stand for the call that is being made.
+
+        Raises:
+            UsageError: it has `at_most_once`.
+        """
+        self._check_reads()
+        call = self.calls.get(key)
+        if call is not None and call.cancelled_turn:
+            return False
+        if call is not None and self._has_outdated_approval(call):
+            return self._repeat(call, Topic.DIVERGED, "it asks for an approval, and the calls before it have changed")
+        if end is not None and end.has_too_many_files and self._files.has_written:
+            self._tell(Topic.REPLAYED_FILES, "/many", f"has written files, and {end.name!r} has too many to check")
+        if end is None or not end.files:
+            return False
+        if self._files.is_dropped(end):
+            if not end.is_repeatable:
+                raise UsageError(f"task {end.name!r} was cancelled and has at_most_once, so it cannot run again")
+            return True
+        call = call or PastCall(key, end.name, None, is_repeatable=end.is_repeatable)
+        change = self._files.check(end)
+        if change is None:
+            return False
+        if change.is_declared or (call.is_before_failure and change.is_repairable):
+            self._files.note_repeated(end)
+            return self._repeat(call, None if call.is_before_failure else Topic.REPLAYED_FILES, change.text)
+        self._tell(Topic.REPLAYED_FILES, call.name, f"keeps the earlier result of {end.name!r}, although {change.text}")
+        return False
+
+    def _has_outdated_approval(self, call: PastCall) -> bool:
+        if not call.has_wait_below or call.made_turn > self._latest_turn:
+            return False
+        skipped = next(iter(self._missing.values()), call)
+        return self._has_repeated or (
+            skipped.made_turn < call.made_turn and skipped.name != call.name and _is_sequential()
+        )
+
+    def _repeat(self, call: PastCall, topic: Topic | None, why: str) -> bool:
+        if not call.is_repeatable:
+            raise UsageError(f"{_unrepeatable(call)}, but its caller has started again, and {why}")
+        if topic is not None:
+            self._tell(topic, call.name, f"has repeated {call.name!r}, because {why}")
+        self._has_repeated = True
+        return True
+
+    def note_replaced(self, key: str) -> None:
+        """The call with this key runs again under another key."""
+        self._found.add(key)
+        call = self._missing.pop(key, None)
+        if call is not None and not call.is_repeatable:
+            del self._unrepeatable[call.name][key]
+
+    def note_found(self, key: str, *, has_ended: bool) -> None:
+        """The caller has made a past call again."""
+        call = self.calls[key]
+        self.note_replaced(key)
+        self._latest_turn = max(self._latest_turn, call.made_turn)
+        if not has_ended:
+            self._running.add(key)
+        loop = _running_loop()
+        if loop is None or call.facts is None or call.is_before_failure:
+            return
+        if loop not in self._clocks:
+            from meshflow.processes.runner.loop_clock import LoopClock  # It imports asyncio.
+
+            self._clocks[loop] = LoopClock(call.facts.at, self.calls.values(), self._found, self.cancelled)
+        self._clocks[loop].note_found(call.facts.at)
+
+    def check_new(self, name: str, facts: CallFacts) -> None:
+        """Raises UsageError if a call that is not in the record may repeat one with `at_most_once`."""
+        for past in self._unrepeatable.get(name, {}).values():
+            raise UsageError(
+                f"{_unrepeatable(past)}, but its restarted caller {_difference(past, facts)}; give it the same "
+                "arguments in each attempt, without times or random values"
+            )
+
+    def note_new(self, name: str, facts: CallFacts, *, is_expected: bool) -> None:
+        """The caller has started a call that is not in its record. `is_expected`: this shows no divergence."""
+        if self.clock is not None:
+            self.clock.is_live = True
+        if not self._missing:
+            self._check_outputs()
+        if self._has_repeated or not is_expected:
+            self._latest_turn = math.inf
+        if self._missing and not is_expected and name not in self._substitutes:
+            self._substitutes[name] = facts
+            if _is_sequential():  # Otherwise the missing calls may still come.
+                self._report_missing(is_final=False)
+
+    def note_end(self, end: CallEnd) -> None:
+        """The caller reads the end of a call."""
+        if end.key in self._running and end.files:
+            self._running.discard(end.key)
+            change = self._files.check(end)
+            if change is not None:
+                problem = f"has changed a file while {end.name!r} was running: {change.text}"
+                self._tell(Topic.REPLAYED_FILES, self.calls[end.key].name, problem)
+
+    # --- warnings ---
+
+    def finish(self, *, has_returned: bool) -> None:
+        """The function of the task has ended."""
+        self._report_missing(is_final=has_returned or bool(self._substitutes))
+        if has_returned:
+            self._check_reads()
+            self._check_outputs()
+
+    def _report_missing(self, *, is_final: bool) -> None:
+        first_by_name = {call.name: call for call in reversed(self._missing.values())}
+        for call in sorted(first_by_name.values(), key=lambda call: call.made_turn):
+            if call.name in self._substitutes:
+                self._tell(Topic.DIVERGED, call.name, _difference(call, self._substitutes[call.name]))
+            elif is_final:
+                self._tell(Topic.DIVERGED, call.name, f"has not called {_signature(call)} again")
+
+    def _check_reads(self) -> None:
+        for path in self._files.outdated_reads():
+            self._tell(Topic.REPLAYED_FILES, "/reads", f"has read {path}, which has changed since its call wrote it")
+
+    def _check_outputs(self) -> None:
+        for path in self._files.lost_outputs():
+            self._tell(Topic.REPLAYED_FILES, "/outputs", f"lacks {path}, which a finished call has written")
+
+    def _tell(self, topic: Topic, subject: str, problem: str) -> None:
+        self._warn(Note(topic, f"{self._caller!r} {problem}", subject))
+
+
+def _unrepeatable(call: PastCall) -> str:
+    return f"task {call.name!r} has at_most_once or has called such a task, so it cannot run again"
+
+
+def _signature(call: PastCall) -> str:
+    arguments = [f"{name}={text}" for name, text, _ in call.facts.arguments] if call.facts else ["..."]
+    return f"{call.name}({', '.join(arguments)})"
+
+
+def _difference(past: PastCall, now: CallFacts) -> str:
+    """How a new call differs from a past call of the same task."""
+    start = f"has called {past.name!r} with"
+    if past.takes_value:
+        return f"has asked for {past.name!r} again"
+    if past.facts is None:
+        return f"{start} other arguments than before"
+    before = {name: (text, digest) for name, text, digest in past.facts.arguments}
+    for name, text, digest in now.arguments:
+        old_text, old_digest = before.get(name, ("nothing", ""))
+        if text != old_text:
+            return f"{start} {name}={text} instead of {old_text}"
+        if digest != old_digest:
+            return f"{start} another value of {name}"
+    suspects = [name for name, _, digest in now.arguments if not digest]
+    return f"{start} another value of {' or of '.join([*suspects, 'a variable that the called task uses'])}"
+
+
+def _running_loop() -> object:
+    asyncio = sys.modules.get("asyncio")
+    return None if asyncio is None else asyncio._get_running_loop()
+
+
+def _is_sequential() -> bool:
+    """Whether nothing else in this task could make a call."""
+    has_other_coroutines = _running_loop() is not None and len(sys.modules["asyncio"].all_tasks()) > 1
+    return not has_other_coroutines and idleness.is_single_threaded()

@@ -1,0 +1,51 @@
+"""Gives a terminated caller the time for its clean-up calls. Only its own code must end within the usual grace."""
+
+import math
+
+from meshflow.protocol import wire
+from meshflow.protocol.outcomes import PLAIN, Outcome
+from meshflow.protocol.task_calls import END_CALLS, EndCalls
+
+MAX_CLEANUP_S = 600.0
+
+
+def end_request(kill_outcome: Outcome | None) -> dict[str, object]:
+    """The arguments of `END_CALLS`, for a process that the node has terminated for this reason."""
+    outcome = kill_outcome or PLAIN
+    return {"request": wire.encode(EndCalls(outcome.cause, outcome.summary))}
+
+
+class CallerGrace:
+    """Follows the signals of one process."""
+
+    def __init__(self) -> None:
+        self._actions: dict[int, str] = {}
+        """Of the unanswered signals, by their numbers."""
+        self._is_granted = False
+        self._has_progressed = False
+        self._until = math.inf
+
+    def note_signal(self, call: int, action: str) -> None:
+        """The task has sent a signal about its calls."""
+        self._actions[call] = action
+
+    def note_answer(self, call: int, error: str) -> None:
+        """Any request of the task is answered."""
+        action = self._actions.pop(call, None)
+        self._is_granted |= action == END_CALLS and not error
+        self._has_progressed |= action is not None
+
+    def note_task_end(self) -> None:
+        """The open signals get no answers."""
+        self._actions.clear()
+
+    def revoke(self) -> None:
+        """The attempt is killed a second time."""
+        self._until = -math.inf
+
+    def extend(self, now: float) -> bool:
+        """Whether the process gets another period of grace, after one has passed."""
+        is_cleaning_up = self._is_granted and (bool(self._actions) or self._has_progressed)
+        self._has_progressed = False
+        self._until = min(self._until, now + MAX_CLEANUP_S)
+        return is_cleaning_up and now < self._until

@@ -1,0 +1,51 @@
+"""What the log knows about a call beyond its tasks, so that a restarted caller behaves like the first one."""
+
+from meshflow.protocol.structs import Struct
+
+
+class CallFacts(Struct, tag=240):
+    """How a call was made."""
+
+    at: float
+    """By the caller's clock, which runs `lag_s` behind the wall clock (`processes/runner/loop_clock.py`)."""
+    lag_s: float = 0.0
+    arguments: tuple[tuple[str, str, str], ...] = ()
+    """The name, a short text and a digest of each argument. The digest may be empty."""
+    has_handlers: bool = False
+    """Whether the caller has `try` or `with` statements, and so may want to clean up."""
+    is_cleanup: bool = False
+    """Whether the call runs although its caller must end."""
+    may_undo: bool = False
+    """Whether the call may undo earlier calls."""
+    is_in_handler: bool = False
+    """Whether the caller was handling an exception."""
+    reads: tuple[str, ...] = ()
+    """Files that the caller itself has read for the first time since its previous call."""
+
+
+class PastCall(Struct, tag=241):
+    """A call of an earlier attempt. *Turns* number the starts, ends and cancellations of all calls of one caller."""
+
+    key: str
+    name: str
+    """The local name of its result."""
+    facts: CallFacts | None
+    """None: version 0.4.0 has made the call."""
+    is_before_failure: bool = False
+    """Whether an attempt has failed since, and was repeated by `retries`."""
+    is_optional: bool = False
+    """Whether the caller need not make it again, because it only sleeps or is superseded."""
+    is_repeatable: bool = True
+    """Whether no task in or below it has `at_most_once`."""
+    takes_value: bool = False
+    """Whether it is a `wait_for`."""
+    has_wait_below: bool = False
+    made_turn: int = 0
+    ended_turn: int = 0
+    """0: it is open."""
+    ended_at: float = 0.0
+    """Wall clock of the executing host."""
+    cancelled_turn: int = 0
+    """0: no `await` of it was cancelled."""
+    cancelled_at: float = 0.0
+    """By the caller's clock."""
