@@ -5,6 +5,7 @@ import sys
 from bisect import bisect_right
 from collections.abc import Iterator
 from functools import lru_cache
+from itertools import pairwise
 from types import CodeType, FrameType
 from typing import Any, NamedTuple
 
@@ -22,7 +23,7 @@ _CALLS = ("CALL", "CALL_KW", "CALL_FUNCTION_EX", "SEND")
 _RAISES = ("RAISE_VARARGS", "RERAISE")
 _RETURNS = ("RETURN_VALUE", "RETURN_CONST")
 _JUMPS = ("JUMP_FORWARD", "JUMP_BACKWARD", "JUMP_BACKWARD_NO_INTERRUPT")
-_AWAITS = ("GET_AWAITABLE", "SEND", "YIELD_VALUE", "RESUME", "JUMP_BACKWARD_NO_INTERRUPT", "END_SEND")
+_AWAITS = ("GET_AWAITABLE", "SEND", "YIELD_VALUE", "RESUME", "JUMP_BACKWARD_NO_INTERRUPT", "CLEANUP_THROW", "END_SEND")
 
 
 class Role(NamedTuple):
@@ -126,12 +127,13 @@ class _Flow:
     def running_handlers(self, index: int) -> tuple[int, ...]:
         """One number for each `except` or `finally` clause around the instruction that is handling an exception. Python
         guards each with code that restores the previous exception."""
-        chain: list[int] = []
+        chain = [index]
         handler = self.handler_of(index)
         while handler is not None and handler not in chain:
             chain.append(handler)
             handler = self.handler_of(handler)
-        return tuple([each for each in chain if self._steps[each].opname == "COPY"])
+        guards = [each for inner, each in pairwise(chain) if self._steps[inner].opname != "PUSH_EXC_INFO"]
+        return tuple([each for each in guards if self._steps[each].opname == "COPY"])
 
     def is_in_finally(self, index: int) -> bool:
         """Python compiles a `finally` clause once for exceptions, and once for each other way out."""

@@ -1,0 +1,371 @@
+"""What a restarted or retried caller keeps, repeats, refuses and says."""
+
+from pathlib import Path
+from textwrap import dedent
+
+import pytest
+
+from meshflow.core.run.notes import sentences
+from meshflow.errors import UsageError
+from meshflow.protocol.records import State
+from tests.restarts.programs import FOOTER, HEADER, LEAVES, Ledger, open_tasks
+
+
+class Story:
+    """One run of a program with the tasks of `programs.py`, and its retries."""
+
+    def __init__(self, mesh, client, folder):
+        self.ledger = Ledger(folder)
+        self.mesh = mesh
+        self._client = client
+        mesh.start("workflow", "dag")
+        self._worker = mesh.start("task")
+
+    def start(self, source):
+        imports = "import shutil, time\nfrom pathlib import Path\n"
+        Path("flow.py").write_text(imports + HEADER + LEAVES + dedent(source) + FOOTER)
+        self.run = self._client.submit("flow.py", {"folder": str(self.ledger.folder)})
+
+    def reach(self, task):
+        self.mesh.work_until(lambda: task in open_tasks(self.run) or self.mesh.has_ended(self.run))
+
+    def restart_at(self, task):
+        self.reach(task)
+        self.mesh.kill(self._worker)
+        self._worker = self.mesh.start("task")
+
+    def finish(self, **values):
+        for name, value in values.items():
+            self.run.send(name, value)
+        self.mesh.work_until(lambda: self.mesh.has_ended(self.run))
+        return self.run.state
+
+    def retry(self, old="", new="", **options):
+        Path("flow.py").write_text(Path("flow.py").read_text().replace(old, new))
+        self.run = self.run.retry(**options)
+        return self.finish()
+
+    @property
+    def effects(self):
+        return " ".join(self.ledger.effects())
+
+    @property
+    def warnings(self):
+        return "\n".join(sentences(self.run.view().outcome.notes))
+
+
+@pytest.fixture
+def story(mesh, client, tmp_path):
+    return Story(mesh, client, tmp_path / "effects")
+
+
+# --- leaving the recorded path ---
+
+ORDER = """
+@task({options})
+def pay(folder, items, at, *, context):
+    write(folder, context, "pay")
+
+@task
+def checkout(folder, items, at):
+    pay(folder, items, at).result()
+
+@task
+def root(folder, x):
+    {call}.result()
+    return wait_for("ok").result()
+"""
+
+
+@pytest.mark.parametrize(
+    ("arguments", "words"),
+    [
+        ("[1], time.time()", "has called 'pay' with at=1"),
+        ("[1], at=time.time()", "has called 'pay' with at=1"),
+        ("[0] * 99 + [time.time()], 1", "has called 'pay' with another value of items"),
+        ("[1], [0] * 99 + [time.time()]", "has called 'pay' with another value of at"),
+    ],
+)
+def test_a_changing_argument_is_named_while_the_run_still_waits(story, arguments, words):
+    story.start(ORDER.format(options="", call=f"pay(folder, {arguments})"))
+    story.restart_at("ok")
+    story.reach("ok_2")
+    (dag,) = story.run.view().dags.values()
+    assert words in dag.misfits[0]
+    assert story.finish(ok=1) is State.COMPLETED
+    assert words in story.warnings
+    assert "from a called task" in story.warnings
+
+
+@pytest.mark.parametrize("task", ["pay", "checkout"])
+def test_at_most_once_refuses_a_changing_argument_at_any_depth(story, task):
+    story.start(ORDER.format(options="at_most_once=True", call=f"{task}(folder, [1], time.time())"))
+    story.restart_at("ok")
+    assert (story.finish(), story.effects) == (State.FAILED, "pay")
+    assert "with at=" in story.run.reason
+
+
+def test_a_replay_without_any_call_is_reported(story):
+    story.start("""
+        @task
+        def root(folder, x):
+            if not Path(folder, "ledger").read_text():
+                act(folder, "lock").result()
+                wait_for("ok").result()
+    """)
+    story.restart_at("ok")
+    assert story.finish() is State.COMPLETED
+    assert "effect=lock) again" in story.warnings
+
+
+@pytest.mark.parametrize("is_new_draft", [False, True])
+def test_a_called_approval_holds_only_for_the_same_draft(story, is_new_draft):
+    story.start(f"""
+        @task
+        def ask():
+            return wait_for("ok").result()
+
+        @task
+        def root(folder, x):
+            act(folder, str({is_new_draft} and time.time())).result()
+            return ask().result(), wait_for("go").result()
+    """)
+    story.run.send("ok", "first")
+    story.restart_at("go")
+    assert story.finish(ok="second", go=1) is State.COMPLETED
+    assert story.run.result()[0] == ("second" if is_new_draft else "first")
+
+
+# --- files ---
+
+FILES = """
+@task
+def save(path, text):
+    Path(path).write_text(text)
+
+@task
+def root(folder, x):
+    {body}
+    wait_for("ok").result()
+"""
+
+
+@pytest.mark.parametrize(
+    ("body", "words"),
+    [
+        ("for n in '23': Path(folder, 'price').write_text(n); charge(folder).result()", ""),
+        ("for n in '23': charge(folder).result(); save(folder + '/price', n).result()", ""),
+        ("os.makedirs(folder + '/d', exist_ok=True); [save(folder + '/d/f', n).result() for n in '23']", ""),
+        ("Path(folder, 'price').write_text(str(time.time())); charge(folder).result()", "price has changed"),
+        ("for n in '23': save(folder + '/f', n).result(); Path(folder, 'f').read_text()", "has read"),
+        ("shutil.rmtree(d := folder + '/d', True); os.mkdir(d); save(d + '/f', '').result()", "d/f is gone"),
+    ],
+)
+def test_files_repeat_no_call_and_a_conflict_with_the_caller_is_reported(story, body, words):
+    story.start(FILES.format(body=body))
+    story.restart_at("ok")
+    before = story.effects
+    assert (story.finish(ok=1), story.effects) == (State.COMPLETED, before)
+    assert words in story.warnings
+    assert bool(story.warnings) == bool(words)
+
+
+def test_an_undeclared_output_that_was_lost_with_the_node_is_reported(story):
+    story.start(FILES.format(body="save(folder + '/f', 'data').result()"))
+    story.restart_at("ok")
+    (story.ledger.folder / "f").unlink()
+    story.finish(ok=1)
+    assert "f, which a finished call has written" in story.warnings
+
+
+def test_the_files_of_a_call_that_was_still_running_are_checked_at_its_end(story):
+    story.start("""
+        @task
+        def slow(folder):
+            charge(folder).result()
+            wait_for("ok").result()
+
+        @task
+        def root(folder, x):
+            Path(folder, "price").write_text(str(time.time()))
+            call = slow(folder)
+            Path(folder, f"found-{os.getpid()}").touch()
+            call.result()
+    """)
+    story.restart_at("ok")
+    story.mesh.work_until(lambda: len([*story.ledger.folder.glob("found-*")]) == 2)
+    story.finish(ok=1)
+    assert "while 'slow' was running" in story.warnings
+
+
+# --- timers ---
+
+DAYS = """
+def pass_time(folder, seconds):
+    '''Only for the first attempt; later ones begin after that time.'''
+    real_time = time.time
+    loop = asyncio.get_running_loop()
+    if not Path(folder, "began").exists():
+        Path(folder, "began").touch()
+        time.time = lambda: real_time() - seconds
+        return lambda: (setattr(time, "time", real_time), setattr(loop, "time", lambda: time.monotonic() + seconds))
+    return lambda: None
+
+@task
+async def root(folder, x):
+    skip = pass_time(folder, {passed_s})
+    try:
+        async with asyncio.timeout(3 * 86400):
+            approval = wait_for("ok")
+            {skip}
+            await approval
+        await act(folder, "ship")
+    except TimeoutError:
+        await act(folder, "refund")
+    await wait_for("go")
+"""
+
+
+def test_a_timeout_of_three_days_that_has_passed_takes_no_time_again(story):
+    story.start(DAYS.format(passed_s=3 * 86400, skip="skip()"))
+    story.restart_at("go")
+    assert (story.finish(go=1), story.effects, story.warnings) == (State.COMPLETED, "refund", "")
+
+
+def test_an_open_timeout_keeps_its_deadline(story):
+    story.start(DAYS.format(passed_s=4 * 86400, skip=""))
+    story.restart_at("ok")
+    assert (story.finish(go=1), story.effects, story.warnings) == (State.COMPLETED, "refund", "")
+
+
+# --- clean-up and retries ---
+
+MEASURE = """
+@task(retries={retries})
+def root(folder, x):
+    act.options({options})(folder, "open").result()
+    try:
+        glitch_once(folder).result()
+    {handler}
+"""
+CLOSE = 'act(folder, "close").result()'
+
+
+@pytest.mark.parametrize("retries", [0, 1])
+@pytest.mark.parametrize(
+    ("handler", "effects"),
+    [
+        (f"finally:\n        {CLOSE}", "open glitch close open glitch close"),
+        (f"except Declined:\n        x = {CLOSE}\n        raise", "open glitch close open glitch"),
+        (f"except Declined:\n        {CLOSE}\n        x = 1\n    assert not x", "open glitch close open glitch"),
+        (
+            f"except Declined:\n        x = 1\n    if x:\n        {CLOSE}\n        raise OSError",
+            "open glitch close open glitch",
+        ),
+        ("except Declined:\n        raise", "open glitch glitch"),
+    ],
+)
+def test_a_retry_starts_afresh_only_after_a_cleanup(story, retries, handler, effects):
+    story.start(MEASURE.format(retries=retries, options="", handler=handler))
+    if not retries:
+        assert story.finish() is State.FAILED
+        story.retry("% 2", "% 1")
+    assert (story.finish(), story.effects, story.warnings) == (State.COMPLETED, effects, "")
+
+
+@pytest.mark.parametrize("retries", [0, 1])
+def test_a_fallback_keeps_finished_calls_and_is_reported_if_it_is_not_repeated(story, retries):
+    story.start(
+        MEASURE.format(retries=retries, options="", handler=f"except Declined:\n        x = {CLOSE}\n    assert not x")
+    )
+    if not retries:
+        story.finish()
+        story.retry("% 2", "% 1")
+    assert (story.finish(), story.effects) == (State.COMPLETED, "open glitch close glitch")
+    assert "act" in story.warnings
+
+
+def test_at_most_once_refuses_a_fresh_start(story):
+    story.start(MEASURE.format(retries=1, options="at_most_once=True", handler=f"finally:\n        {CLOSE}"))
+    assert (story.finish(), story.effects) == (State.FAILED, "open glitch close")
+    assert "Declined (not retried" in story.run.reason
+    with pytest.raises(UsageError, match="at_most_once"):
+        story.retry()
+
+
+COMPLETED = """
+@task
+def expose(folder, seconds, *, context):
+    write(folder, context, "expose")
+
+@task
+def root(folder, x):
+    with locked(folder):
+        expose(folder, 1).result()
+    act(folder, "analyze").result()
+"""
+
+
+@pytest.mark.parametrize(("old", "new"), [('"expose")', '"EXPOSE".lower())'), ("folder, 1)", "folder, 2)")])
+def test_an_edited_call_does_not_run_alone_behind_a_cleanup(story, old, new):
+    story.start(COMPLETED)
+    story.finish()
+    assert story.retry(old, new) is not State.COMPLETED
+    assert "retry this run" in story.run.reason
+    assert story.retry() is State.COMPLETED
+    assert story.effects == "lock expose unlock analyze unlock lock expose unlock analyze"
+
+
+def test_an_edit_after_the_cleanup_of_a_completed_caller_keeps_its_calls(story):
+    story.start(COMPLETED)
+    story.finish()
+    story.retry("analyze", "plot")
+    assert story.effects == "lock expose unlock analyze unlock plot"
+    story.retry(again="expose")
+    assert story.effects.endswith("plot lock expose unlock plot")
+
+
+def test_a_failing_caller_cancels_its_open_calls_before_it_cleans_up(story):
+    story.start("""
+        @task
+        def scan(folder):
+            with locked(folder):
+                wait_for("never").result()
+
+        @task
+        def root(folder, x):
+            try:
+                scan(folder)
+                raise Declined(wait_for("go").result())
+            finally:
+                act(folder, "close").result()
+    """)
+    story.reach("never")
+    assert (story.finish(go=1), story.effects) == (State.FAILED, "lock unlock close")
+
+
+CLEANUP = """
+@task
+def root(folder, x):
+    try:
+        wait_for("never").result()
+    finally:
+        {cleanup}.result()
+"""
+
+
+@pytest.mark.parametrize("end", ["stop", "cancel"])
+def test_a_map_cleans_up_too(story, end):
+    story.start(CLEANUP.format(cleanup="act.map([folder] * 2, effect='release')"))
+    story.reach("never")
+    getattr(story.run, end)()
+    story.finish()
+    assert story.effects == "release release"
+
+
+def test_a_cancelled_run_ends_although_its_cleanup_does_not(story):
+    story.start(CLEANUP.format(cleanup="wait_for('nobody')"))
+    story.reach("never")
+    story.run.cancel()
+    assert story.finish() is State.CANCELLED
+    assert "has not waited for the clean-up" in story.warnings

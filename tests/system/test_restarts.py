@@ -1,0 +1,149 @@
+"""A sample of `tests/restarts/` on real nodes, and the clean-up of callers that a node terminates."""
+
+import os
+import random
+import signal
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+import pytest
+
+from meshflow.protocol.records import State
+from tests.restarts.programs import FOOTER, HEADER, LEAVES, Behaviour, Ledger, in_plain_python, open_tasks, program
+from tests.skips import LONG, needs_program
+from tests.system.real_mesh import PRELOAD, RealMesh, eventually, finish
+
+pytestmark = pytest.mark.system
+
+QUEUES = {"store": ["none"], "owner": ["workflow", "dag"], "worker": ["task"]}
+INTERRUPTIONS = ("kill", "sigterm", "drain", "takeover")
+NEEDS = ("", "needs={'orders': 1}", "suspend=True")
+
+
+@contextmanager
+def host(folder, **environment):
+    mesh = RealMesh(folder, environment=PRELOAD | environment)
+    try:
+        yield mesh
+    finally:
+        mesh.close()
+        print(mesh.logs())
+
+
+def with_descendants(pid):
+    pids = [pid]
+    for each in pids:
+        for children in Path(f"/proc/{each}/task").glob("*/children"):
+            with suppress(OSError):
+                pids += map(int, children.read_text().split())
+    return pids
+
+
+def interrupt(mesh, kind):
+    name = "owner" if kind == "takeover" else "worker"
+    if kind == "sigterm":  # As systemd and Slurm do.
+        for pid in with_descendants(mesh.pid(name)):
+            with suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGTERM)
+    else:
+        mesh.signal(name, signal.SIGTERM if kind == "drain" else signal.SIGKILL)
+    mesh.await_exit(name)
+    return name
+
+
+@pytest.mark.parametrize("store", ["sqlite", pytest.param("mongodb", marks=needs_program("mongod"))])
+@pytest.mark.parametrize("first_seed", [0, *(pytest.param(first, marks=LONG) for first in range(10, 60, 10))])
+def test_generated_programs_have_the_effects_of_plain_python(tmp_path, request, store, first_seed):
+    seeds = range(first_seed, first_seed + 9)
+    sources = [program(seed, with_timeouts=False, root_options=NEEDS[seed % 3]) for seed in seeds]
+    expected = [in_plain_python(source, tmp_path / "plain") for source in sources]
+    ledgers = [Ledger(tmp_path / f"effects{seed}") for seed in seeds]
+    interrupted = [set() for _ in seeds]
+    with host(
+        tmp_path, **({"MESHFLOW_STORE__URL": request.getfixturevalue("mongod_url")} if store == "mongodb" else {})
+    ) as mesh:
+        for name in ("store", "owner"):
+            mesh.start(name, QUEUES[name])
+            mesh.await_ready(name)
+        assert mesh.cli("limits", "set", "orders", "2").returncode == 0
+        runs = [
+            mesh.submit(mesh.write(f"p{seed}.py", HEADER + source + FOOTER), {"folder": str(ledger.folder)})
+            for seed, source, ledger in zip(seeds, sources, ledgers, strict=True)
+        ]
+        mesh.start("worker", QUEUES["worker"])
+
+        def has_reached(share):
+            for ledger, run in zip(ledgers, runs, strict=True):
+                ledger.serve(run)
+            is_far = sum(len(each.lines()) for each in ledgers) >= share * sum(len(each.effects) for each in expected)
+            return is_far or all(run.state.is_final for run in runs)
+
+        for count, kind in enumerate(random.Random(first_seed).sample(INTERRUPTIONS, 4), 1):
+            eventually(lambda count=count: has_reached(count / 6), "progress")
+            name = interrupt(mesh, kind)
+            for names, run in zip(interrupted, runs, strict=True):
+                names.update(open_tasks(run) if kind in ("kill", "sigterm") else ())
+            mesh.start(name, QUEUES[name])
+            mesh.await_ready(name)
+        eventually(lambda: has_reached(2), "the ends")
+        found = [
+            Behaviour(ledger.effects(names), run.result() if run.state is State.COMPLETED else None)
+            for ledger, names, run in zip(ledgers, interrupted, runs, strict=True)
+        ]
+        assert found == expected, [run.reason for run in runs]
+        assert not [note for run in runs for note in run.view().outcome.notes]
+
+
+HOLDER = """
+import signal, time
+
+@task(needs={{"stage": 1}})
+def expose(folder, *, context):
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)
+    write(folder, context, "hang")
+    time.sleep(600)
+
+@task(needs={{"stage": 1}}, {options})
+{prefix}def root(folder, x):
+    shutter = act.options(needs={{"stage": 1}})
+    shutter(folder, "open").result()
+    try:
+        exposure = expose(folder)
+        {body}
+    finally:
+        sleep(1).result()
+        shutter(folder, "park").result()
+        shutter(folder, "close")
+"""
+
+
+@pytest.fixture(scope="module")
+def beamline(tmp_path_factory):
+    with host(tmp_path_factory.mktemp("beamline"), MESHFLOW_NODE__CLEANUP_S="1") as mesh:
+        mesh.start("a", ["workflow", "dag", "task"], 2, "--offers", "stage=1")
+        mesh.await_ready()
+        yield mesh
+
+
+@pytest.mark.parametrize(
+    ("end", "body"),
+    [
+        ("timeout", "exposure.result()"),
+        ("cancel", "await exposure"),
+        ("cancel", "time.sleep(600)"),
+        ("failure", "raise Declined(wait_for('go').result())"),
+    ],
+)
+def test_an_ending_holder_cleans_up_although_its_call_hangs(beamline, tmp_path, end, body):
+    ledger = Ledger(tmp_path)
+    source = HOLDER.format(options="timeout=5" * (end == "timeout"), prefix="async " * ("await" in body), body=body)
+    run = beamline.submit(beamline.write("scan.py", HEADER + LEAVES + source + FOOTER), {"folder": str(tmp_path)})
+    eventually(lambda: "hang" in ledger.effects(), "the exposure")
+    if end == "cancel":
+        run.cancel()
+    elif end == "failure":
+        run.send("go", 1)
+    assert finish(run) is (State.CANCELLED if end == "cancel" else State.FAILED)
+    assert ledger.effects() == ["open", "hang", "park", "close"]
+    assert ("its timeout of 5 s" in run.reason) == (end == "timeout")
+    assert {task.attempt for dag in run.view().dags.values() for task in dag.tasks if task.name == "root"} == {1}
