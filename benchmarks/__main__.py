@@ -23,6 +23,7 @@ LONG_QUESTIONS = (
     "lost_hosts",
     "served_folders",
     "durable_loop",
+    "waiting_orders",
     "shared_limit",
     "million",
     "page",

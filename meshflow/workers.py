@@ -203,6 +203,7 @@ def node_options(config: Config, **given: Any) -> "NodeOptions":
             templates=node.templates,
             environments=node.environments,
         ),
+        "max_waiting_callers": limits.max_waiting_callers,
         "max_shelf_bytes": limits.max_shelf_bytes,
         "on_ready": None,
         "quiet": False,

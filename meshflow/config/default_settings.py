@@ -87,6 +87,7 @@ limits:
   max_value_bytes: 0              # largest result of a task, pickled; 0: no limit
   max_shelf_bytes: 0              # memory for large results on a node; 0: a quarter of the memory
   max_output_bytes: 10MiB         # output that is kept of one attempt
+  max_waiting_callers: 1000       # tasks that keep their processes while they wait for their calls
 
 cli:
   time_format: '%d/%m/%Y %H:%M:%S'

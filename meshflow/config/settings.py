@@ -275,6 +275,8 @@ class LimitSettings(Struct):
     """The memory for the large results on a node; further results are on its disk. 0: a quarter of the memory."""
     max_output_bytes: Annotated[int, _BYTES] = 10 * 1024 * 1024
     """The size of the output of an attempt that is kept."""
+    max_waiting_callers: Annotated[int, _Rule(minimum=1)] = 1000
+    """The number of tasks on a node that keep their processes while they wait for their calls."""
 
 
 class CliSettings(Struct):

@@ -7,7 +7,7 @@ to itself do not leave this module, but are processed by the same code as all ot
 
 import random
 from collections import deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Unpack
 
@@ -216,6 +216,16 @@ class Node:
         """These attempts make no progress here, each for this cause. `ailment` is for the node's record, if its host
         is the cause."""
         self._worker.stuck, self._standing.host_ailment = attempts, ailment
+
+    @property
+    def waiting_callers(self) -> Collection[Attempt]:
+        """The attempts that wait for their calls in a process here."""
+        return self._worker.waiting_callers.waiting
+
+    def note_memory_shortage(self, now: float) -> None:
+        """Suspend some of the waiting callers."""
+        self._jobs_at = now
+        self._worker.waiting_callers.note_memory_shortage()
 
     def drain(self, now: float) -> list[Effect]:
         """Accept no new jobs, return jobs that have not started, and let the others finish. Then `is_drained` is

@@ -8,7 +8,18 @@ from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
-from meshflow.core.reasons import WAITING_FOR_CALLS, Node, Reason, Run, Task, of_activities, of_queue, of_run, of_tasks
+from meshflow.core.reasons import (
+    WAITING_FOR_CALLS,
+    Node,
+    Reason,
+    Run,
+    Task,
+    is_suspended,
+    of_activities,
+    of_queue,
+    of_run,
+    of_tasks,
+)
 from meshflow.ids import RunId
 from meshflow.labels import label_of, without_colors, without_secrets
 from meshflow.passwords import hide_passwords
@@ -161,7 +172,7 @@ def _waits(run: Run, nodes: Sequence[Node], now: float) -> Iterator[tuple[float,
     if reason.code in _PROGRESS_CODES:
         return
     activities = [each.code for dag in run.dags.values() for each in of_activities(dag, nodes).values()]
-    if sum(task.state is State.RUNNING for task in tasks) == activities.count(WAITING_FOR_CALLS):
+    if sum(task.state is State.RUNNING or is_suspended(task) for task in tasks) == activities.count(WAITING_FOR_CALLS):
         causes = [each for each in reason.because if each.code != WAITING_FOR_CALLS] or [reason]
         yield from [(since, key, each) for each in causes if each.code != "sleeping"][:1]
 

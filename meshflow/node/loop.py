@@ -224,7 +224,9 @@ class NodeLoop:
             # Without a limit of the user, a task that is alone may take all that the kernel gives it.
             spares_last = not (share.has_own_limit or share.dies_with_tasks)
             check = partial(self._supervisor.check_memory, share.capacity.memory_bytes, spares_last=spares_last)
-            for part in range(count := 20 if share.dies_with_tasks else 2):
+            count = 20 if share.dies_with_tasks else 2
+            first = 1 if self._suspend_for_memory(share.capacity.memory_bytes) else 0
+            for part in range(first, count):
                 self._loop.call_later(_POLL_S * part / count, check)
 
     def watch_instruments(self, instruments: "HostInstruments") -> None:
@@ -234,6 +236,20 @@ class NodeLoop:
         pool = self._supervisor.pool
         instruments.offer(unit for name, _ in bookings.capacity.offers for unit in bookings.capacity.units(name))
         instruments.poll(bookings.busy_units, pool.hardware, pool.disconnect)
+
+    def _suspend_for_memory(self, limit_bytes: int) -> bool:
+        """If memory is short, waiting callers make room before any task is killed. Returns whether they are asked."""
+        if not self.node.waiting_callers:
+            return False
+        from meshflow.processes.supervisor.memory_watch import callers_take_scarce_memory  # A node starts without it.
+
+        pids = {attempt: pid for attempt, pid in self._supervisor.pids.items() if pid}
+        callers = [pids[each] for each in self.node.waiting_callers if each in pids]
+        if not callers_take_scarce_memory([*{*pids.values()}], callers, limit_bytes):
+            return False
+        self.node.note_memory_shortage(self._now())
+        self._wake()
+        return True
 
     def _limit_shelf(self) -> None:
         booked_bytes = self.node.bookings.memory_bytes

@@ -131,6 +131,7 @@ class NodeOptions(Struct):
     """The folders with modules for tasks."""
     transport: TransportSettings = field(default_factory=TransportSettings)
     supervisor: SupervisorSettings = field(default_factory=SupervisorSettings)
+    max_waiting_callers: int = WorkerSettings().max_waiting_callers
     max_shelf_bytes: int = 0
     """The memory limit for large values; 0: `shelf.default_limit_bytes`."""
     preset: str = ""
@@ -289,7 +290,12 @@ async def _serve(options: NodeOptions, share: Share, opened: ExitStack) -> int:
 
 
 def _node(options: NodeOptions, member: Member, share: Share, spool: FileSpool, now: float) -> Node:
-    worker = WorkerSettings(slots=member.slots, capacity=share.capacity, kill_grace_s=options.supervisor.kill_grace_s)
+    worker = WorkerSettings(
+        slots=member.slots,
+        capacity=share.capacity,
+        kill_grace_s=options.supervisor.kill_grace_s,
+        max_waiting_callers=options.max_waiting_callers,
+    )
     settings = NodeSettings(
         PRESETS[options.preset],
         worker,

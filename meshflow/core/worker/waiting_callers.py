@@ -36,7 +36,7 @@ class WaitingCallers:
         self.due_at = math.inf
         """When `requests` is next due."""
         self._settings = settings
-        self._waiting: dict[Attempt, _Caller] = {}
+        self.waiting: dict[Attempt, _Caller] = {}
         """Those that wait now, the longest wait first."""
         self._is_draining = False
         self._lacks_memory = False
@@ -46,14 +46,14 @@ class WaitingCallers:
         caller = self.known.setdefault(attempt, _Caller(may_suspend, depth >= _DEEP))
         if caller.since is None:
             caller.since = now
-        self._waiting[attempt] = caller
+        self.waiting[attempt] = caller
         bound = self._settings.few_waiting_callers if may_suspend or caller.is_deep else math.inf
-        if self._is_draining or may_suspend or len(self._waiting) > min(bound, self._settings.max_waiting_callers):
+        if self._is_draining or may_suspend or len(self.waiting) > min(bound, self._settings.max_waiting_callers):
             self.due_at = now
 
     def end_wait(self, attempt: Attempt) -> None:
         """A call of the attempt has ended."""
-        caller = self._waiting.pop(attempt, None)
+        caller = self.waiting.pop(attempt, None)
         if caller is not None:
             caller.since = None
             if self._is_draining:
@@ -62,7 +62,7 @@ class WaitingCallers:
     def forget(self, attempt: Attempt) -> None:
         """The attempt has ended."""
         self.known.pop(attempt, None)
-        self._waiting.pop(attempt, None)
+        self.waiting.pop(attempt, None)
 
     def drain(self) -> None:
         """Ask all callers from now on."""
@@ -72,7 +72,7 @@ class WaitingCallers:
             caller.next_ask_at = -math.inf
 
     def note_memory_shortage(self) -> None:
-        """Ask the callers that have waited longest."""
+        """Ask the half of the callers that has waited longest."""
         self._lacks_memory = True
         self.due_at = -math.inf
 
@@ -82,7 +82,7 @@ class WaitingCallers:
         surplus = self._surplus(now)
         self._lacks_memory = False
         requests = {}
-        for attempt, caller in [*self._waiting.items()]:
+        for attempt, caller in [*self.waiting.items()]:
             assert caller.since is not None, attempt
             trigger = Trigger.DRAIN if self._is_draining else surplus.get(attempt)
             ask_at = caller.next_ask_at
@@ -95,15 +95,16 @@ class WaitingCallers:
             requests[attempt] = SuspendRequest(trigger, now - caller.since)
             caller.next_ask_at = now + (_FIRST_PAUSE_S if self._is_draining else caller.pause_s)
             caller.pause_s = min(2 * caller.pause_s, _LAST_PAUSE_S)
-            del self._waiting[attempt]
+            del self.waiting[attempt]
         return requests
 
     def _surplus(self, now: float) -> dict[Attempt, Trigger]:
         """The callers above the bounds. Those that have just declined do not count."""
         few = self._settings.few_waiting_callers
-        callers = {attempt: each for attempt, each in self._waiting.items() if now >= each.next_ask_at}
+        callers = {attempt: each for attempt, each in self.waiting.items() if now >= each.next_ask_at}
         willing = [attempt for attempt, each in callers.items() if each.may_suspend]
         deep = [attempt for attempt, each in callers.items() if each.is_deep]
-        count = max(len(callers) - self._settings.max_waiting_callers, few if self._lacks_memory else 0)
+        count = math.ceil(len(callers) / 2) if self._lacks_memory else 0
+        count = max(count, len(callers) - self._settings.max_waiting_callers)
         evicted = [*dict.fromkeys([*willing, *callers])][:count]
         return dict.fromkeys(willing[:-few], Trigger.LONG_WAIT) | dict.fromkeys(deep[:-few] + evicted, Trigger.MEMORY)

@@ -6,6 +6,7 @@ its request as long as there is room: hours of work should not die on an empty m
 Only anonymous memory counts, because the kernel can drop cached and mapped files.
 """
 
+import math
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
@@ -14,6 +15,11 @@ from meshflow.system import process_tree
 from meshflow.system.control_groups import read_numbers
 
 _KIB = 1024
+
+_SHORT_SHARE = 0.8
+"""Memory is short if tasks use this share of their limit, or if the host has only `_NOTABLE_SHARE` left."""
+
+_NOTABLE_SHARE = 0.05
 
 
 class Running(NamedTuple):
@@ -49,6 +55,19 @@ def find_victim(tasks: Sequence[Running], limit_bytes: int) -> Victim | None:
         f"{size_text(limit_bytes)} for all tasks"
     )
     return Victim(place, used[place], reason)
+
+
+def callers_take_scarce_memory(pids: Sequence[int], callers: Sequence[int], limit_bytes: int) -> bool:
+    """Whether memory is short for these task processes, and the waiting `callers` among them have a notable share."""
+    host = read_numbers("/proc", "meminfo")
+    if host.get("MemAvailable:", math.inf) >= _NOTABLE_SHARE * host.get("MemTotal:", 0):
+        short_bytes = _SHORT_SHARE * limit_bytes
+        if 0 < _host_bytes() <= short_bytes:
+            return False
+        processes = [each for pid in pids for each in process_tree.tree_of(pid)]
+        if _rough_bytes(processes) <= short_bytes or _exact_bytes(processes) <= short_bytes:
+            return False
+    return _rough_bytes(callers) >= _NOTABLE_SHARE * limit_bytes
 
 
 def _host_bytes() -> int:
