@@ -11,10 +11,12 @@ from urllib.parse import urlsplit
 from meshflow.config.amounts import memory_bytes, offered_amounts
 from meshflow.config.config import Config, password_of, smtp_url, store_url
 from meshflow.config.durations import seconds, seconds_of
+from meshflow.config.settings import LimitSettings
 from meshflow.errors import MeshflowError, StoreUnavailable, UsageError
 from meshflow.views.references import NotFound
 
 if TYPE_CHECKING:
+    from meshflow.network.limits import TransportSettings
     from meshflow.node.serve import NodeOptions
     from meshflow.protocol.client_messages import Incident, NodeStatus
     from meshflow.queue.models import WorkerStats
@@ -156,7 +158,6 @@ def node_options(config: Config, **given: Any) -> "NodeOptions":
     """The options of a node that is started here. Those in `given` take precedence over the configuration, unless they
     are None or empty."""
     from meshflow.core.upkeep.retention import RetentionSettings
-    from meshflow.network.limits import TransportSettings
     from meshflow.node.keeper_options import RedisOptions
     from meshflow.node.notifier import Notices
     from meshflow.node.serve import NodeOptions
@@ -190,11 +191,7 @@ def node_options(config: Config, **given: Any) -> "NodeOptions":
         "retention": RetentionSettings(
             seconds_of(retention.runs), seconds_of(retention.output), retention.keep or None
         ),
-        "transport": TransportSettings(
-            max_message_bytes=limits.max_message_bytes,
-            max_queued_messages=limits.max_queued_messages,
-            max_connections=limits.max_connections,
-        ),
+        "transport": _transport_settings(limits),
         "supervisor": SupervisorSettings(
             max_value_bytes=limits.max_value_bytes,
             max_output_bytes=limits.max_output_bytes,
@@ -229,3 +226,13 @@ def _guest_queues(queues: Sequence[str]) -> tuple[str, ...]:
     if found := tuple(queue for queue in queues if queue not in ("workflow", "dag")):
         return found
     raise UsageError("a node with a lifetime manages no runs, so it needs a queue of tasks: --queues task")
+
+
+def _transport_settings(limits: LimitSettings) -> "TransportSettings":
+    from meshflow.network.limits import TransportSettings
+
+    return TransportSettings(
+        max_message_bytes=limits.max_message_bytes,
+        max_queued_messages=limits.max_queued_messages,
+        max_connections=limits.max_connections,
+    )

@@ -15,6 +15,10 @@ class RunScan(Purpose):
     """Reads all open runs."""
 
 
+class RecentRunScan(Purpose):
+    """Reads the newest open runs."""
+
+
 class RunLookup(Purpose):
     """Reads one run, because another node or a client has mentioned it."""
 

@@ -16,6 +16,7 @@ Invariants:
 4. A run of a foreground command is claimed only to cancel it, and only if its own node has not done so in time.
 """
 
+import math
 from collections.abc import Iterator, Sequence
 
 from meshflow.core.dispatch.placement import owner_of
@@ -40,6 +41,12 @@ from meshflow.protocol.structs import Struct, field
 _FIRST_ANSWERS = 3
 """The first look at a run reads its record, its log and its definition; the following ones only more of the log."""
 
+_SCAN_PAUSE_PER_RUN_S = 0.005
+"""While all open runs have healthy owners, each run adds this much to the pause between two reads of all runs."""
+
+RECENT_RUNS = ListRuns(is_open=True, limit=32)
+"""Meanwhile, this finds new runs whose hints were lost."""
+
 _CANCEL_S = 30.0
 """The time that the node of a foreground run has to cancel the run."""
 
@@ -48,7 +55,7 @@ class ClaimSettings(Struct):
     """How a node finds runs without an owner."""
 
     scan_s: float = 2.0
-    """Seconds between two reads of all open runs. This limits the delay when a hint is lost; each read is one request
+    """Seconds between two reads of the open runs. This limits the delay when a hint is lost; each read is one request
     to the store."""
     settle_s: float = 1.0
     """During this number of seconds after its start, a node does not take over runs from owners that it has not heard
@@ -102,6 +109,9 @@ class Claims:
         """The members that may get runs, by the queues that they serve. It is empty until it is needed. With it,
         reading all open runs does not require a check of all members for each run."""
         self._cancel_seen_at: dict[RunId, float] = {}
+        self.full_scan_at = -math.inf
+        """Before this time, a scan reads only `RECENT_RUNS`."""
+        self._scan_pause_s = settings.scan_s
         self.pulses = Pulses()
         self.stands_back = False
         self._starts = Agenda()
@@ -111,6 +121,7 @@ class Claims:
         """Update the living members."""
         self._alive = {member.id: member for member in members}
         self._serving.clear()
+        self.full_scan_at = -math.inf
 
     def _is_in_doubt(self, owner: NodeId, now: float) -> bool:
         if owner in self._alive:
@@ -132,7 +143,23 @@ class Claims:
 
     def scan_request(self, wall_at: float) -> ListRuns:
         """The request for the open runs that may need an action before the next read."""
-        return ListRuns(is_open=True, starts_before=wall_at + 2 * self._settings.scan_s)
+        return ListRuns(is_open=True, starts_before=wall_at + 2 * self._scan_pause_s)
+
+    def note_scan(self, records: Sequence[RunRecord], now: float) -> None:
+        """The store has answered `scan_request`. The next one follows before any run starts that it has left out."""
+        scan_s = self._settings.scan_s
+        pause_s = min(_SCAN_PAUSE_PER_RUN_S * len(records), 2 * self._scan_pause_s - scan_s / 2)
+        if pause_s <= scan_s or any(map(self._may_need_owner, records)):
+            pause_s = scan_s
+        self._scan_pause_s = pause_s
+        self.full_scan_at = now + pause_s - scan_s
+
+    def _may_need_owner(self, record: RunRecord) -> bool:
+        if record.foreground:
+            return record.stop is Stop.CANCEL
+        if record.owner is None:
+            return record.start_at is None and bool(self._serving_nodes(record.queue))
+        return record.owner not in self._alive or bool(self._alive[record.owner].ailment)
 
     def consider(
         self, record: RunRecord, hinted_by: NodeId | None, now: float, wall_offset_s: float = 0.0
@@ -166,7 +193,7 @@ class Claims:
         start_at = now if record.start_at is None or record.stop is not Stop.NONE else record.start_at - wall_offset_s
         if start_at <= now:
             return self._load(record.run)
-        if start_at <= now + self._settings.scan_s:
+        if start_at <= now + self._scan_pause_s:
             self._starts.schedule(record.run, start_at)
         return []
 

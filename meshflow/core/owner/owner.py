@@ -19,7 +19,7 @@ from meshflow.core.dispatch.fair_share import FairShare
 from meshflow.core.dispatch.host_faults import Blames
 from meshflow.core.owner.admission import FIRST_EPOCH, Admission, admit
 from meshflow.core.owner.agenda import Agenda
-from meshflow.core.owner.claims import Claims, ClaimSettings, Load
+from meshflow.core.owner.claims import RECENT_RUNS, Claims, ClaimSettings, Load
 from meshflow.core.owner.dagowner import DagOwner
 from meshflow.core.owner.definitions import Definitions, at_most_once_tasks
 from meshflow.core.owner.large_inputs import inputs_bytes
@@ -43,6 +43,7 @@ from meshflow.protocol.asks import (
     LogAppend,
     PendingAsks,
     Purpose,
+    RecentRunScan,
     RunClaim,
     RunClosure,
     RunLoad,
@@ -112,6 +113,10 @@ class Owner:
         self._members: Sequence[Member] = ()
         self._dags: dict[RunId, DagOwner] = {}
         self._relays: dict[RunId, Relay] = {}
+        self._dags_of: dict[RunId, dict[RunId, DagOwner]] = {}
+        """The dag runs here by their workflow runs."""
+        self._with_attempts: dict[RunId, None] = {}
+        """The dag runs that had attempts at their last flush. Thousands of others may only wait."""
         self._closed: dict[RunId, None] = {}
         self._workflows: dict[RunId, WorkflowOwner] = {}
         self._hinted_by: dict[RunId, NodeId] = {}
@@ -199,6 +204,7 @@ class Owner:
     def rescan(self, now: float) -> None:
         """Look for runs without a working owner at once."""
         self._scan_at = now
+        self._claims.full_scan_at = now
 
     def stand_back(self, stands_back: bool, now: float) -> bool:
         """Claim no runs, or do so again (`pulses.py`). Returns whether a flush is due for this."""
@@ -241,10 +247,9 @@ class Owner:
             if workflow is not None:
                 workflow.dag_owned(dag_run_name(message.run), sender)
             return
-        for run, relay in self._relays.items():
-            if relay.dag.parent == message.run:
-                relay.redirect(sender)
-                self._agenda.touch(run)
+        for run in self._dags_of.get(message.run, ()):
+            self._relays[run].redirect(sender)
+            self._agenda.touch(run)
 
     def reports(self, sender: NodeId, message: Reports | BlobsKept | FitAnswer, now: float) -> list[Effect]:
         """Process a node's reports about attempts, blobs or its packages."""
@@ -275,8 +280,10 @@ class Owner:
             by_run.setdefault(attempt.run, []).append(attempt)
         # This node does not manage these runs (any more). The sender must find their owners, or their ends.
         effects: list[Effect] = [Send(sender, RunOpen(run)) for run in by_run if run not in self._dags]
-        for run, dag in self._dags.items():
-            if run in by_run or dag.liveness.awaits(sender):
+        asked = () if answers is None else (answers,)
+        for run in dict.fromkeys([*self._with_attempts, *by_run, *asked]):
+            dag = self._dags.get(run)
+            if dag is not None and (run in by_run or dag.liveness.awaits(sender)):
                 self._agenda.touch(run)
                 effects += dag.liveness.on_holding(sender, by_run.get(run, ()), now, is_answer=run == answers)
                 effects += dag.liveness.on_stuck(sender, stuck)
@@ -365,6 +372,8 @@ class Owner:
         match purpose:
             case RunScan():
                 return self._on_scan(answers[0], now)
+            case RecentRunScan():
+                return self._consider_all(_records_in(answers[0]), now)
             case RunLookup(run=run):
                 return self._on_lookup(run, answers[0], now)
             case InboxRead(run=run, epoch=epoch) if (owner := self._dags.get(run)) and owner.log.epoch == epoch:
@@ -394,25 +403,28 @@ class Owner:
     def located(self, run: RunId, record: RunRecord | None) -> list[Effect]:
         """The store has returned the owner of a workflow run that did not answer."""
         effects: list[Effect] = []
-        for dag_run, relay in self._relays.items():
-            if relay.dag.parent == run:
-                self._agenda.touch(dag_run)
-                effects += relay.located(record)
+        for dag_run in self._dags_of.get(run, ()):
+            self._agenda.touch(dag_run)
+            effects += self._relays[dag_run].located(record)
         return effects
 
-    def _on_scan(self, records: object, now: float) -> list[Effect]:
+    def _consider_all(self, records: Sequence[RunRecord], now: float) -> list[Effect]:
         settled_at = self._claims.settled_at
         self._scan_at = min(self._scan_at, now + self._scan_s, settled_at if now < settled_at else math.inf)
         effects: list[Effect] = []
-        open_runs: dict[RunId, None] = {}
-        for record in records if isinstance(records, tuple) else ():
-            if isinstance(record, RunRecord):
-                open_runs[record.run] = None
-                self.note_pause(record)
-                effects += self._consider(record, None, now)
-        self.paused = {run: at for run, at in self.paused.items() if run in open_runs or not isinstance(records, tuple)}
+        for record in records:
+            self.note_pause(record)
+            effects += self._consider(record, None, now)
         for run in [*self._polled][:_POLLED_INBOXES]:
             self._poll_inbox(run)
+        return effects
+
+    def _on_scan(self, answer: object, now: float) -> list[Effect]:
+        records = _records_in(answer)
+        self._claims.note_scan(records, now)
+        effects = self._consider_all(records, now)
+        open_runs = {record.run: None for record in records}
+        self.paused = {run: at for run, at in self.paused.items() if run in open_runs or not isinstance(answer, tuple)}
         missing = [run for run in self.runs if run not in open_runs]
         for workflow in self._workflows.values():
             missing += [dag_run_id(workflow.run, name) for name in workflow.missing_dags(open_runs)]
@@ -446,10 +458,9 @@ class Owner:
             self._confirm_pause(record.run)
         else:
             del self.paused[record.run]
-        for run, dag in self._dags.items():
-            if dag.parent == record.run:
-                self._agenda.touch(run)
-                dag.pause(is_paused)
+        for run, dag in self._dags_of.get(record.run, {}).items():
+            self._agenda.touch(run)
+            dag.pause(is_paused)
         return True
 
     def _confirm_pause(self, run: RunId) -> None:
@@ -538,6 +549,7 @@ class Owner:
             dag.pause(True)
         relay = Relay(dag, self._asks, self._settings.resend_s)
         self._dags[load.run], self._relays[load.run] = dag, relay
+        self._dags_of.setdefault(dag.parent, {})[load.run] = dag
         parent = self._workflows.get(dag.parent)
         if parent is not None:
             relay.redirect(self.me)
@@ -603,7 +615,12 @@ class Owner:
         return effects
 
     def _drop(self, run: RunId) -> None:
-        if self._dags.pop(run, None) is not None:
+        dag = self._dags.pop(run, None)
+        if dag is not None:
+            del self._dags_of[dag.parent][run]
+            if not self._dags_of[dag.parent]:
+                del self._dags_of[dag.parent]
+            self._with_attempts.pop(run, None)
             self.dispatcher.remove_run(run)
             self.dispatcher.shares.remove(run)
         self._relays.pop(run, None)
@@ -655,7 +672,10 @@ class Owner:
         effects += [self._asks.ask(RunLookup(run), LoadRun(run)) for run in self._claims.due(now)]
         if now >= self._scan_at:
             self._scan_at = math.inf  # until the answer has come
-            effects.append(self._asks.ask(RunScan(), self._claims.scan_request(self._wall.at(now))))
+            if now >= self._claims.full_scan_at:
+                effects.append(self._asks.ask(RunScan(), self._claims.scan_request(self._wall.at(now))))
+            else:
+                effects.append(self._asks.ask(RecentRunScan(), RECENT_RUNS))
         return effects
 
     def _flush_run(self, run: RunId, now: float) -> list[Effect]:
@@ -666,6 +686,10 @@ class Owner:
         dag = self._dags.get(run)
         if dag is None:
             return []
+        if dag.fold.started_on or dag.active:
+            self._with_attempts[run] = None
+        else:
+            self._with_attempts.pop(run, None)
         relay = self._relays[run]
         parent = self._workflows.get(dag.parent) if dag.fold.is_done and relay.parent_owner == self.me else None
         is_last = parent is not None and parent.fold.clears_after(dag_run_name(run))
@@ -685,6 +709,10 @@ class Owner:
         """When `flush` is next due without any input."""
         due = min(self._scan_at, self._agenda.deadline(), self._claims.deadline())
         return due if self._behind else min(due, self.dispatcher.deadline())
+
+
+def _records_in(answer: object) -> list[RunRecord]:
+    return [each for each in answer if isinstance(each, RunRecord)] if isinstance(answer, tuple) else []
 
 
 def _is_stop(entry: Entry) -> bool:
