@@ -47,6 +47,7 @@ if TYPE_CHECKING:
     from meshflow.tasks.code_task import FunctionTask
     from meshflow.tasks.file_finder import find_files
     from meshflow.tasks.function_task import TaskFunction, task
+    from meshflow.tasks.inline_calls import inline
     from meshflow.tasks.output_marks import directory, optional, temp
     from meshflow.tasks.sheet_reader import read_rows
     from meshflow.tasks.shell_task import ShellTask
@@ -110,6 +111,7 @@ __all__ = [
     "directory",
     "dry_run",
     "find_files",
+    "inline",
     "local",
     "optional",
     "progress",
@@ -164,6 +166,7 @@ _NAMES = {
     "tasks.output_marks": "directory optional temp",
     "tasks.sheet_reader": "read_rows",
     "tasks.shell_task": "ShellTask",
+    "tasks.inline_calls": "inline",
     "tasks.sleeping": "sleep",
     "tasks.wait_task": "wait_for",
     "views.output": "Line",

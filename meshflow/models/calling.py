@@ -7,11 +7,14 @@ import functools
 import logging
 import sys
 import threading
-from collections.abc import Callable, Mapping, Sequence
+import traceback
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from types import CodeType, FrameType
 from typing import Any, Protocol, TypeVar, cast
+from weakref import WeakSet
 
 from meshflow.models.wiring import current_wiring
+from meshflow.pickling import manager_proxies
 
 _LOG = logging.getLogger(__name__)
 
@@ -41,6 +44,11 @@ make_caller: Callable[[], Caller] | None = None
 caller: Caller | None = None
 """None: the running task has not called anything yet."""
 
+task_codes: "WeakSet[CodeType]" = WeakSet()
+"""The code of the functions with `@task`."""
+make_inline_caller: Callable[[], Caller]
+"""For `is_under_test`. `tasks/` sets it."""
+
 _lock = threading.Lock()
 
 
@@ -49,6 +57,8 @@ def callable_in_tasks(entry: F) -> F:
 
     @functools.wraps(entry)
     def call(*arguments: Any, **keywords: Any) -> Any:
+        if make_caller is None and current_wiring() is None and is_under_test():
+            return make_inline_caller().call(entry, arguments, keywords)
         if make_caller is None or not _is_in_task(sys._getframe(1)):
             return entry(*arguments, **keywords)
         return _own_caller().call(entry, arguments, keywords)
@@ -79,6 +89,23 @@ def callable_or_inspected_in_tasks(entry: F) -> F:
         return dag
 
     return cast(F, call)
+
+
+def is_under_test() -> bool:
+    """Whether the `.function` of a task is running outside of a node. On a node, calls must obey their limits."""
+    return not manager_proxies.runs_tasks and any(code in task_codes for code in _running_code())
+
+
+def _running_code() -> Iterator[CodeType]:
+    """That of all threads, and of the waiting coroutines of this thread."""
+    for top in sys._current_frames().values():
+        yield from (frame.f_code for frame, _ in traceback.walk_stack(top))
+    asyncio = sys.modules.get("asyncio")
+    for task in asyncio.all_tasks() if asyncio and asyncio._get_running_loop() else ():
+        coroutine = task.get_coro()
+        while hasattr(coroutine, "cr_code"):
+            yield coroutine.cr_code
+            coroutine = coroutine.cr_await
 
 
 def _is_in_task(frame: FrameType) -> bool:

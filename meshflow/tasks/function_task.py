@@ -16,6 +16,7 @@ from types import FunctionType, MethodType
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar, Unpack, cast, overload
 
 from meshflow.errors import UsageError
+from meshflow.models import calling
 from meshflow.models.action import Action
 from meshflow.models.calling import callable_in_tasks
 from meshflow.models.datastore import DataStoreDocument
@@ -186,6 +187,15 @@ def _has_generators(returned: Sequence[object] | None) -> bool:
     return returned is not None and any(random_streams.generators_in(returned[0]))
 
 
+def _inline_caller() -> calling.Caller:
+    from meshflow.tasks.inline_calls import InlineCaller  # Only unit tests need it.
+
+    return InlineCaller({})
+
+
+calling.make_inline_caller = _inline_caller
+
+
 class TaskFunction(Generic[T]):
     """A function with the decorator `@task`. Calling it in a workflow function creates a task."""
 
@@ -214,6 +224,8 @@ class TaskFunction(Generic[T]):
         functools.update_wrapper(self, function, updated=("__dict__",) * isinstance(function, FunctionType))
         self.name = _name_of(function) if name is None else name
         self.function = function
+        if isinstance(function, FunctionType):
+            calling.task_codes.add(function.__code__)
         self._options = named
         read_options(f"task {self.name!r}", {"env": named.get("env"), "trace": named.get("trace")})
         if options.get("inputs") or options.get("outputs") or options.get("log"):

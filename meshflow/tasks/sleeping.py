@@ -75,7 +75,7 @@ class Sleep(Coroutine[Any, Any, None]):
         self._is_used = True
         if self._is_over:
             return
-        if calling.make_caller is None:
+        if _is_outside_of_tasks():
             time.sleep(self._length_s)
         else:
             self._call().result()
@@ -88,7 +88,7 @@ class Sleep(Coroutine[Any, Any, None]):
         import asyncio  # Plain tasks do not need it.
 
         if not self._is_over:
-            await (asyncio.sleep(self._length_s) if calling.make_caller is None else self._call())
+            await (asyncio.sleep(self._length_s) if _is_outside_of_tasks() else self._call())
         self._is_over = True
 
     def __await__(self) -> Generator[Any, None, None]:
@@ -153,6 +153,10 @@ def _place_of(frame: FrameType | None) -> str:
 def _is_discarded(code: CodeType, offset: int) -> bool:
     """Whether the call at this offset is a statement of its own."""
     return next((each.opname == "POP_TOP" for each in dis.get_instructions(code) if each.offset > offset), False)
+
+
+def _is_outside_of_tasks() -> bool:
+    return calling.make_caller is None and not calling.is_under_test()
 
 
 def _is_in_event_loop() -> bool:

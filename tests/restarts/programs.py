@@ -243,7 +243,7 @@ class PlainPython:
 
     cancel = stop
 
-    def task(self, function=None, *, retries=0, timeout=None, concurrency=None, needs=None):
+    def task(self, function=None, *, retries=0, timeout=None, **options):
         if function is None:
             return lambda function: self.task(function, retries=retries, timeout=timeout)
 

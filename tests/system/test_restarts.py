@@ -11,6 +11,7 @@ import pytest
 from meshflow.protocol.records import State
 from tests.restarts.programs import FOOTER, HEADER, LEAVES, Behaviour, Ledger, in_plain_python, open_tasks, program
 from tests.skips import LONG, needs_program
+from tests.store.mongod import run_command, running_mongod
 from tests.system.real_mesh import PRELOAD, RealMesh, eventually, finish
 
 pytestmark = pytest.mark.system
@@ -51,17 +52,24 @@ def interrupt(mesh, kind):
     return name
 
 
-@pytest.mark.parametrize("store", ["sqlite", pytest.param("mongodb", marks=needs_program("mongod"))])
+@pytest.fixture(params=["sqlite", pytest.param("mongodb", marks=needs_program("mongod"))])
+def store_settings(request, tmp_path):
+    if request.param == "sqlite":
+        yield {}
+        return
+    with running_mongod(tmp_path / "mongod") as (port, _):
+        run_command(port, "ping")
+        yield {"MESHFLOW_STORE__URL": f"mongodb://127.0.0.1:{port}/lab"}
+
+
 @pytest.mark.parametrize("first_seed", [0, *(pytest.param(first, marks=LONG) for first in range(10, 60, 10))])
-def test_generated_programs_have_the_effects_of_plain_python(tmp_path, request, store, first_seed):
+def test_generated_programs_have_the_effects_of_plain_python(tmp_path, store_settings, first_seed):
     seeds = range(first_seed, first_seed + 9)
     sources = [program(seed, with_timeouts=False, root_options=NEEDS[seed % 3]) for seed in seeds]
     expected = [in_plain_python(source, tmp_path / "plain") for source in sources]
     ledgers = [Ledger(tmp_path / f"effects{seed}") for seed in seeds]
     interrupted = [set() for _ in seeds]
-    with host(
-        tmp_path, **({"MESHFLOW_STORE__URL": request.getfixturevalue("mongod_url")} if store == "mongodb" else {})
-    ) as mesh:
+    with host(tmp_path, **store_settings) as mesh:
         for name in ("store", "owner"):
             mesh.start(name, QUEUES[name])
             mesh.await_ready(name)
