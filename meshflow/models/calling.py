@@ -46,7 +46,7 @@ caller: Caller | None = None
 
 task_codes: "WeakSet[CodeType]" = WeakSet()
 """The code of the functions with `@task`."""
-make_inline_caller: Callable[[], Caller]
+make_inline_caller: Callable[[], Caller] | None = None
 """For `is_under_test`. `tasks/` sets it."""
 
 _lock = threading.Lock()
@@ -58,6 +58,7 @@ def callable_in_tasks(entry: F) -> F:
     @functools.wraps(entry)
     def call(*arguments: Any, **keywords: Any) -> Any:
         if make_caller is None and current_wiring() is None and is_under_test():
+            assert make_inline_caller is not None
             return make_inline_caller().call(entry, arguments, keywords)
         if make_caller is None or not _is_in_task(sys._getframe(1)):
             return entry(*arguments, **keywords)

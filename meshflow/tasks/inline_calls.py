@@ -13,7 +13,7 @@ from typing import Any
 
 from meshflow.errors import NoValueSent, UsageError
 from meshflow.models import calling
-from meshflow.models.retry_filter import allows_retry
+from meshflow.models.retry_filter import allows_retry, read_filter
 from meshflow.models.sent_values import pack_value, unpack_value
 from meshflow.models.task_context import TaskContext
 from meshflow.models.wiring import map_leaves
@@ -145,7 +145,7 @@ def _run_task(task: TaskFunction[Any], arguments: Sequence[Any], keywords: dict[
         try:
             return _attempt(task.function, arguments, keywords)
         except Exception as error:
-            if not allows_retry(task._options.get("retry_on") or Exception, error):
+            if not allows_retry(read_filter(task._options.get("retry_on") or Exception), error):
                 raise
     return _attempt(task.function, arguments, keywords)
 

@@ -73,10 +73,13 @@ class Attempts:
                     for attempt in [attempt for job in jobs for attempt in job.attempts]:
                         self._active.note_sent(attempt, now)
                 case Send(to=node, message=Cancel(attempts=attempts)):  # In a chain, an attempt may be current again.
-                    stale = tuple(attempt for attempt in attempts if not self._active.is_current(attempt, node))
-                    effect = Send(node, Cancel(stale))
+                    effect = Send(node, Cancel(tuple([each for each in attempts if self._must_end(each, node)])))
             released.append(effect)
         return released
+
+    def _must_end(self, attempt: Attempt, node: NodeId) -> bool:
+        caller = self._fold.calls.callers.get(attempt.task)
+        return not self._active.is_current(attempt, node) or (caller is not None and caller.ending is not None)
 
     # --- ending ---
 

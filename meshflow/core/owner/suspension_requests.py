@@ -47,14 +47,15 @@ def _may_suspend(dag: DagOwner, task: int, suspension: Suspension) -> bool:
 def _has_work_in_progress(dag: DagOwner, holder: int, members: Iterable[Member]) -> bool:
     """Whether a task below a holder of named resources runs, or can run. Borrowers can run on a draining node."""
     fold = dag.fold
-    has_other_node = not all(member.is_draining for member in members)
     for task in _tasks_below(fold, holder):
         state = dag.scheduler.states.codes[task]
         if state in _IDLE:
             continue
         if fold.needs.of(task, fold.tasks.shapes[task]).borrowed:
             return True
-        if task not in dag.calls.waiters and (state == RUNNING or has_other_node):
+        if task not in dag.calls.waiters and (
+            state == RUNNING or any(dag.placement.allows(task, each.id) for each in members)
+        ):
             return True
     return False
 
