@@ -279,6 +279,8 @@ class Bundle:
                     return self._copiers.setdefault(name, task.copier())()
                 return task
             return self._clone(*packed, name, code)
+        except run_data.ArgumentsRemoved:
+            raise
         except Exception as exc:  # Unpickling runs the user's code and imports; anything may come out of it.
             raise WorkflowImportError(
                 f"task {name!r} cannot be loaded on this node: {format_error(exc)}; {self._hint()}"

@@ -8,6 +8,7 @@ Invariants:
 2. Data is left out only within `collected`, whose user must store it.
 """
 
+import copy
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -19,12 +20,15 @@ from meshflow.errors import MeshflowError
 from meshflow.pickling import pickler
 from meshflow.pickling.pickler import Large, TaskUnpickler
 from meshflow.protocol import wire
-from meshflow.protocol.parts import DATA
+from meshflow.protocol.parts import CALL_DATA, DATA
 from meshflow.system.buffers import start_of
 from meshflow.system.memory_file import MemoryFile
 
 MIN_BYTES = 1024 * 1024
 """Smaller data costs less in a pickle than as a blob of its own."""
+
+_MIN_CALL_BYTES = 64 * 1024
+"""The same for a called task, whose pickle would stay in the log after the run has completed."""
 
 _PREFIX = f"c{__name__}\noutline\n".encode()
 """No pickler begins like this. Older versions report that they lack this module."""
@@ -41,6 +45,8 @@ class RunData:
 
     def __init__(self) -> None:
         self.blobs: dict[str, Large] = {}
+        self.min_bytes = MIN_BYTES
+        self.prefix = DATA
         self._keys: dict[tuple[int, int], str] = {}
         """By address and size. `_known` keeps this memory, so that no other data gets the address."""
         self._known: dict[str, Large] = {}
@@ -55,12 +61,13 @@ class RunData:
 
     def outline(self, parts: Sequence[bytes], large: Sequence[Large]) -> bytes:
         """The outline of a pickle in parts, and its buffers. The large ones of these are kept here."""
-        pieces = [each if len(each) < MIN_BYTES else self._add(each) for each in (b"".join(parts), *large)]
+        pieces = [each if len(each) < self.min_bytes else self._add(each) for each in (b"".join(parts), *large)]
         return _PREFIX + wire.encode_value(pieces)
 
     def _add(self, piece: Large) -> list[object]:
-        key = self.key_of(piece)
-        self.blobs[key] = self._known[key]
+        known = self.key_of(piece)
+        key = self.prefix + known.removeprefix(DATA)
+        self.blobs[key] = self._known[known]
         return [key, len(piece), isinstance(piece, bytes)]
 
 
@@ -81,6 +88,17 @@ def collected(data: RunData | None) -> Iterator[None]:
 
 
 @contextmanager
+def collected_for_call() -> Iterator[dict[str, Large]]:
+    """Inside `collected`: the data of this block is removed when the run completes. Yields the collected blobs."""
+    data = copy.copy(current.get())
+    assert data is not None
+    data.min_bytes = _MIN_CALL_BYTES
+    data.prefix = CALL_DATA
+    with collected(data):
+        yield data.blobs
+
+
+@contextmanager
 def fetched_by(fetch: Fetch | None) -> Iterator[None]:
     """Within the block, outlines get their data from this function; None: as the running task does."""
     token = _fetch.set(fetch)
@@ -88,6 +106,10 @@ def fetched_by(fetch: Fetch | None) -> Iterator[None]:
         yield
     finally:
         _fetch.reset(token)
+
+
+class ArgumentsRemoved(MeshflowError):
+    """The run of a called task has completed, so the task cannot be loaded any more."""
 
 
 class Bulky(Exception):
@@ -118,7 +140,7 @@ class Output:
         parts: list[Any] = [part.raw() if type(part) is PickleBuffer else part for part in self._parts]
         self._parts.clear()
         self.size_bytes = sum(map(len, parts))
-        if self._data is None or (self.size_bytes < MIN_BYTES and not self._buffers):
+        if self._data is None or (self.size_bytes < self._data.min_bytes and not self._buffers):
             return b"".join(parts)
         self.size_bytes += sum(len(buffer) for _, buffer in self._buffers)
         (parts, large), self._buffers = pickler.extract_large_bytes(parts, self._buffers, MIN_BYTES), []
@@ -175,6 +197,10 @@ def _piece(key: str, size_bytes: int, is_bytes: bool) -> Large:
     if (fetch := _fetch.get() or fetch_for_task) is None:
         raise MeshflowError(f"it has {size_bytes} bytes of data, which only its tasks and `RunHandle.store` can read")
     found = fetch(key, size_bytes)
+    if found is None and key.startswith(CALL_DATA):
+        raise ArgumentsRemoved(
+            "the large arguments of a called task are removed when its run completes; to keep them, add --keep-data"
+        )
     if found is None or len(found) != size_bytes:
         raise MeshflowError(f"its data {key!r} of {size_bytes} bytes is not in the store; submit the workflow again")
     if isinstance(found, MemoryFile):

@@ -113,6 +113,10 @@ class TaskSpec(NamedTuple):
     """Whether its wait is a `sleep`, which takes no value, and completes after `wait_s`."""
     wait_about: str = ""
     """What its wait is about, for people."""
+    is_stored_for_caller: bool = False
+    """Whether it has `persist` only because it has the result of a call."""
+    has_large_arguments: bool = False
+    """Whether it belongs to a call whose data is in blobs."""
 
     @property
     def takes_value(self) -> bool:

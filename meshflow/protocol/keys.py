@@ -71,7 +71,8 @@ def whole_of(key: str) -> str:
 
 
 def is_persistent(key: str) -> bool:
-    """Whether the blob of that key is in the store as long as its run."""
+    """Whether the blob of that key was stored at once. It stays as long as its run, unless it is among the
+    results of `core/run/passed_results.py`."""
     return key.startswith(_PERSISTENT)
 
 

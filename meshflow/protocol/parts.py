@@ -31,6 +31,12 @@ DATA = "data/"
 DATA_KEYS = f"{DATA}keys"
 """The blob that lists all other such keys, also those of parts, one in each line."""
 
+CALL_DATA = f"{DATA}call/"
+"""The beginning of the keys of the data in called tasks, which `DATA_KEYS` does not list."""
+
+PASSED_LISTS = "value/passed/"
+"""The beginning of the keys of lists of further keys, whose blobs are removed with the document of their run."""
+
 _MAGIC = b"\x01parts"
 """The beginning of a head. No pickle, large value or message begins like this. After it come the size of the value and
 the size of the name, in `_SIZE_BYTES` each; the name; and the note."""

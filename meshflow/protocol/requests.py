@@ -237,8 +237,9 @@ class ExtendField(Struct, tag=101):
 
 
 class RemoveDocument(Struct, tag=102):
-    """Remove a workflow run's document and the values its tasks passed on (blobs under `value/`). Record, log, output
-    and definitions stay. Answer: bool, False if there was no document, or `run` is a dag run."""
+    """Remove a workflow run's document and the values its tasks passed on (blobs under `value/` and `data/call/`, and
+    those in the lists under `value/passed/`). Record, log, output and definitions stay. Answer: bool, False if there
+    was no document, or `run` is a dag run."""
 
     run: RunId
 

@@ -58,9 +58,12 @@ from meshflow.store.document import (
     values_to_add,
 )
 from meshflow.store.rules import (
+    CALL_BLOBS,
+    LIST_BLOBS,
     MAX_TOKENS,
     VALUE_BLOBS,
     is_waiting,
+    listed_keys,
     log_answer,
     order_of_output,
     outranked_by,
@@ -198,8 +201,9 @@ class MemoryStore:
         return True
 
     def _remove_document(self, run: RunId) -> bool:
-        blobs, (low, high) = self._blobs.get(run, {}), VALUE_BLOBS
-        for name in [name for name in blobs if low <= name < high]:
+        blobs = self._blobs.get(run, {})
+        listed = {key for name in blobs if LIST_BLOBS[0] <= name < LIST_BLOBS[1] for key in listed_keys(blobs[name])}
+        for name in [name for name in blobs if name in listed or name.startswith((VALUE_BLOBS[0], CALL_BLOBS[0]))]:
             del blobs[name]
         return self._documents.pop(run, None) is not None
 

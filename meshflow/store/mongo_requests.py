@@ -70,9 +70,13 @@ from meshflow.store.mongo_encoding import decode_run, encode_run, run_changes
 from meshflow.store.mongo_pipeline import MongoPipeline
 from meshflow.store.mongo_removals import MongoRemovals, ids_of
 from meshflow.store.rules import (
+    CALL_BLOBS,
+    LIST_BLOBS,
     OPEN_STATES,
+    SWEEP_ROWS,
     VALUE_BLOBS,
     escape_surrogates,
+    listed_keys,
     log_answer,
     order_of_output,
     outranked_by,
@@ -337,10 +341,18 @@ class MongoRequests:
     def _remove_document(self, run: RunId) -> bool:
         is_removed = self.documents.remove(run)
         self._files.delete_all(run, "document")
-        low, high = VALUE_BLOBS
-        values = {"_id": {"$gte": {"run": run, "key": low}, "$lt": {"run": run, "key": high}}}
-        self._files.delete([doc["file"] for doc in self._blobs.find({**values, "file": {"$exists": True}})])
-        self._blobs.remove(values)
+        values, arguments, lists = (
+            {"_id": {"$gte": {"run": run, "key": low}, "$lt": {"run": run, "key": high}}}
+            for low, high in (VALUE_BLOBS, CALL_BLOBS, LIST_BLOBS)
+        )
+        listed = [{"run": run, "key": key} for doc in self._blobs.find(lists) for key in listed_keys(self.data_of(doc))]
+        queries: list[Bson] = [
+            {"_id": {"$in": listed[at : at + SWEEP_ROWS]}} for at in range(0, len(listed), SWEEP_ROWS)
+        ]
+        queries.append({"$or": [values, arguments]})  # The lists go last, so that a repeated request finds them.
+        for query in queries:
+            self._files.delete([doc["file"] for doc in self._blobs.find({**query, "file": {"$exists": True}})])
+            self._blobs.remove(query)
         return is_removed
 
     # --- log ---

@@ -4,6 +4,8 @@ from collections.abc import Iterable
 from typing import TypeVar
 
 from meshflow.ids import RunId, workflow_of
+from meshflow.protocol import wire
+from meshflow.protocol.parts import CALL_DATA, PASSED_LISTS
 from meshflow.protocol.records import Batch, Entry, PackEnded, RunRecord, State, Stop, TaskEnded, Value
 from meshflow.protocol.requests import PauseRun, ReadLog, WriteOutput
 from meshflow.protocol.structs import replace
@@ -28,6 +30,10 @@ document gets at most some hundred extensions per second."""
 
 VALUE_BLOBS = ("value/", "value0")
 """The range of the keys of blobs that belong to a document ("0" is the character after "/")."""
+CALL_BLOBS = (CALL_DATA, CALL_DATA[:-1] + "0")
+"""A second such range."""
+LIST_BLOBS = (PASSED_LISTS, PASSED_LISTS[:-1] + "0")
+"""The part of `VALUE_BLOBS` with lists of further such keys."""
 
 SWEEP_ROWS, SWEEP_BYTES = 2000, 16 * 1024 * 1024
 """The approximate amount of data that one Sweep removes. This takes about 50 ms, while other writers wait. At least one
@@ -112,3 +118,9 @@ def escape_surrogates(text: str) -> str:
     """The text in a form that every store accepts. UTF-8 cannot encode lone surrogates, which come from file names and
     output in other encodings. They are replaced by escape sequences, as in `wire.py`."""
     return text if text.isascii() else text.encode("utf-8", "backslashreplace").decode("utf-8")
+
+
+def listed_keys(blob: bytes) -> list[str]:
+    """The keys in one of the `LIST_BLOBS`."""
+    keys = wire.decode_value(blob)
+    return [*map(str, keys)] if isinstance(keys, list) else []

@@ -81,6 +81,9 @@ from meshflow.store.value_files import RESERVED_BYTES, ValueFiles
 from meshflow.store.values import Refusal, check_blob
 
 # The record as it was created, encoded, followed by the values that are used in searches or change later.
+_RELEASED_PAGES = 32 * 1024
+"""The pages that the end of a run gives back to the disk: 128 MiB. Further ones are reused, or wait for a sweep."""
+
 _COLUMNS = ("run", "parent", "workflow", "created_at", "start_at", "created", *PROGRESS)
 _INSERT_RUN = (
     f"INSERT INTO runs ({', '.join(_COLUMNS)}) VALUES ({', '.join('?' * len(_COLUMNS))}) ON CONFLICT DO NOTHING"
@@ -348,7 +351,8 @@ class _Session(Statements):
             case PauseRun():
                 return self._pause(request)
             case RemoveDocument(run):
-                self.blobs.remove_values(run)
+                if self.blobs.remove_values(run):
+                    self.removals.vacuum(_RELEASED_PAGES)
                 return self._documents.remove(run)
             case ReadOutput():
                 return self._read_output(request)

@@ -18,7 +18,7 @@ from meshflow.event_log import log_problem
 from meshflow.ids import KEYSPACE, RunId
 from meshflow.protocol import parts
 from meshflow.protocol.requests import CopyBlob, PutBlob
-from meshflow.store.rules import VALUE_BLOBS
+from meshflow.store.rules import CALL_BLOBS, LIST_BLOBS, VALUE_BLOBS, listed_keys
 from meshflow.store.sqlite_file import Statements
 from meshflow.store.value_files import MIN_FILE_BYTES, RESERVED_BYTES, ValueFiles
 from meshflow.store.values import Refusal, check_blob
@@ -101,11 +101,18 @@ class SqliteBlobs(Statements):
             )
         return True
 
-    def remove_values(self, run: RunId) -> None:
-        """Remove the blobs that belong to the document of a run."""
-        rows, parameters = "FROM blobs WHERE run = ? AND key >= ? AND key < ?", (run, *VALUE_BLOBS)
-        self.may_have_garbage |= bool(self._select(f"SELECT 1 {rows} AND {_IS_FILE} LIMIT 1", *parameters))
-        self._connection.execute(f"DELETE {rows}", parameters)
+    def remove_values(self, run: RunId) -> bool:
+        """Remove the blobs that belong to the document of a run. Returns whether some were those of called tasks."""
+        rows = "FROM blobs WHERE run = ? AND key >= ? AND key < ?"
+        lists = self._select(f"SELECT data {rows}", run, *LIST_BLOBS)
+        for (blob,) in lists:
+            listed = [(run, key) for key in listed_keys(blob)]
+            self._connection.executemany("DELETE FROM blobs WHERE run = ? AND key = ?", listed)
+        has_calls = bool(self._change(f"DELETE {rows}", run, *CALL_BLOBS) or lists)
+        has_files = bool(self._select(f"SELECT 1 {rows} AND {_IS_FILE} LIMIT 1", run, *VALUE_BLOBS))
+        self.may_have_garbage |= has_calls or has_files
+        self._change(f"DELETE {rows}", run, *VALUE_BLOBS)
+        return has_calls
 
     def collect(self) -> None:
         """Remove the files without a row. This follows a commit, while other writers still wait."""

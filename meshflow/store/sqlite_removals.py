@@ -97,7 +97,7 @@ class SqliteRemovals(Statements):
         while row_count < max_rows and size_bytes < SWEEP_BYTES:
             entries = self._select("SELECT run, kind FROM removals WHERE kind <> 'orphan' LIMIT 1")
             if not entries:
-                return Swept(row_count, size_bytes, row_count == 0 and self._vacuum())
+                return Swept(row_count, size_bytes, row_count == 0 and self.vacuum(_VACUUMED_PAGES))
             run, kind = entries[0]
             if kind == "all" and self._select("SELECT 1 FROM runs WHERE run = ?", run):
                 # A submission has completed after all, although its client no longer waits.
@@ -153,13 +153,13 @@ class SqliteRemovals(Statements):
                 return sizes
         return []
 
-    def _vacuum(self) -> bool:
+    def vacuum(self, page_count: int) -> bool:
         """Remove free pages from the end of the file. Returns whether none are left. This is also true if the file was
         created without support for it."""
         if self._select("PRAGMA auto_vacuum")[0][0] != _INCREMENTAL:
             return True
         free_count: int = self._select("PRAGMA freelist_count")[0][0]
-        max_pages = self._affordable(_VACUUMED_PAGES)
+        max_pages = self._affordable(page_count)
         for _ in range(min(free_count, max_pages)):
             # The pages are released one by one. The statement returns a row for each page, and Python stops after the
             # first one, because the rows have no columns.

@@ -5,6 +5,7 @@ from collections.abc import Callable
 import pytest
 
 from meshflow.ids import NodeId, RunId, dag_run_id
+from meshflow.protocol import wire
 from meshflow.protocol.records import (
     Batch,
     Claimed,
@@ -141,6 +142,14 @@ class LogContract(ContractPart):
         assert left == [key for key in keys if not key.startswith("value/")]
         assert store.perform([ReadLog(RUN), ReadOutput(RUN), GetBlob(OTHER, "value/1")]) == [(large,), (chunk,), b"2"]
         assert ask(store, RemoveDocument(RUN)) is False
+
+    def test_remove_document_removes_listed_results_and_the_data_of_calls(self, store: Store) -> None:
+        keys = ("result/1", "result/10", "data/call/1", "data/ca11")
+        listed = PutBlob(DAG, f"value/passed/{DAG}", wire.encode_value(["result/1", "result/gone"]))
+        store.perform([create(), listed, *(PutBlob(run, key, b"1") for run in (RUN, OTHER) for key in keys)])
+        ask(store, RemoveDocument(RUN))
+        assert [key for key in keys if ask(store, GetBlob(RUN, key))] == ["result/10", "data/ca11"]
+        assert all(ask(store, GetBlob(OTHER, key)) for key in keys)
 
     # --- output ---
 

@@ -9,6 +9,7 @@ from meshflow.attempts.attempt import TaskAttempt
 from meshflow.errors import RequestFailed, UsageError
 from meshflow.models import calling
 from meshflow.pickling import run_data
+from meshflow.pickling.pickler import Large
 from meshflow.processes.runner.task_caller import CallsRefused, TaskCaller
 from meshflow.protocol import wire
 from meshflow.protocol.earlier_calls import EarlierCall, EarlierCalls
@@ -16,8 +17,10 @@ from meshflow.protocol.graph import OF_LISTS, DagSpec
 from meshflow.protocol.requests import Request
 from meshflow.protocol.structs import replace
 from meshflow.protocol.task_calls import CallEnd, CallEnds, CallRequest, CallStarted, ReadEnds, StartCall
+from meshflow.system.memory_file import MemoryFile
 
 _ADVICE = "`debug` starts no tasks, so retry the run, and debug the new run"
+_REMOVED_ADVICE = "submit the workflow with --keep-data, and debug the new run"
 _KEPT_ADVICE = "this retry has only kept the result of the task, so debug it in the run in which it has run"
 
 
@@ -31,6 +34,17 @@ class RecordedCall(NamedTuple):
 def lists_of(spec: bytes) -> list[str]:
     """The digests of the lists of the maps in a call, which its site lacks."""
     return [task.fingerprint.partition(OF_LISTS)[2] for task in wire.decode(DagSpec, spec).tasks]
+
+
+def _fetch_result(fetch: run_data.Fetch, key: str, size_bytes: int) -> Large | MemoryFile:
+    found = fetch(key, size_bytes)
+    if found is None:
+        raise _ResultRemoved("the large result of a call is no longer stored")
+    return found
+
+
+class _ResultRemoved(CallsRefused):
+    """A retry would not help, because it removes the result too."""
 
 
 class RecordedOwner:
@@ -77,11 +91,12 @@ class RecordedOwner:
         """
         make_caller = partial(TaskCaller, self, attempt, may_forward=False)
         calling.make_caller = make_caller if attempt.may_call else None
-        run_data.fetch_for_task = fetch
+        run_data.fetch_for_task = partial(_fetch_result, fetch)
         try:
             yield
         except CallsRefused as refusal:
             problem = str(refusal) or "the run has ended before this call"
-            raise UsageError(f"{problem}; {self._advice}").with_traceback(refusal.__traceback__) from None
+            advice = _REMOVED_ADVICE if isinstance(refusal, _ResultRemoved) else self._advice
+            raise UsageError(f"{problem}; {advice}").with_traceback(refusal.__traceback__) from None
         finally:
             calling.caller = calling.make_caller = run_data.fetch_for_task = None

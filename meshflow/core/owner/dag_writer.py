@@ -88,8 +88,13 @@ class DagWriter:
     def _end(self, wall_at: float, *, is_last: bool) -> None:
         self.is_ending = True
         end = self._fold.final_entry()
+        lists = []
+        if self._fold.calls.callers and end.state is State.COMPLETED:
+            from meshflow.core.run.passed_results import list_requests  # Few runs need it.
+
+            lists = list_requests(self._log.run, self._fold)
         # Not together with the append, because such a request is performed even if the append is refused.
-        last = [self._log.final_ask(with_end(self._progress.update(wall_at), end)), *self._blobs.drop_all()]
+        last = [self._log.final_ask(*lists, with_end(self._progress.update(wall_at), end)), *self._blobs.drop_all()]
         self._log.add(requests=self._ranking.save_requests(self._record.workflow, wall_at))
         self._scheduler.record(end, then=last)
         if not (is_last and end.state is State.COMPLETED):

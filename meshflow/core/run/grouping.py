@@ -37,6 +37,7 @@ HARMLESS_OPTIONS: tuple[tuple[tuple[str, ...], str], ...] = (
     (("follows", "needs_code", "row_count", "is_eager", "splits_without_results"), "they only concern the split"),
     (("is_remover", "makes_only_files", "wait_s", "wait_type", "may_lend"), "they come with an excluding option"),
     (("is_sleep", "wait_about"), "they describe a wait"),
+    (("is_stored_for_caller", "has_large_arguments"), "the owner reads them at the end of the run"),
 )
 """The other fields, and the reason why they exclude no task."""
 

@@ -131,6 +131,8 @@ class Caller(Struct, frozen=False):
     ended: list[Call] = field(default_factory=list)
     unrepeatable: Counter[str] = field(default_factory=Counter)
     """The number of calls with `at_most_once`, by the local name of their result."""
+    result: Value = field(default_factory=Value)
+    """Its own result, if that is large."""
     first_attempt: int = 0
     """The attempt that has made the first call."""
     restarts: int = 0
@@ -336,6 +338,8 @@ class TaskCalls:
     def note_end(self, end: TaskEnded, mapped: int) -> None:
         """Any task of the run has ended. `mapped` is its mapped task, or the task itself."""
         if end.task in self.callers:
+            if end.value.blob:
+                self.callers[end.task].result = end.value
             self.changed[end.task] = None
             self.with_handlers.pop(end.task, None)
             self.revision += 1

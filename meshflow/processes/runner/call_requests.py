@@ -8,6 +8,7 @@ from meshflow.fingerprints.digest import digest_of
 from meshflow.fingerprints.fingerprint import Fingerprints
 from meshflow.ids import short_digest
 from meshflow.packing.bundles import Bundle
+from meshflow.pickling import run_data
 from meshflow.processes.runner.call_settings import CallSettings
 from meshflow.protocol import wire
 from meshflow.protocol.call_facts import CallFacts
@@ -72,9 +73,10 @@ class CallRequests:
             PickleFailed: a task cannot be pickled.
             UsageError: the call is too large.
         """
-        digests, payloads = self._pack(call, fingerprints)
+        with run_data.collected_for_call() as blobs:
+            digests, payloads = self._pack(call, fingerprints)
         spec = call.dag.spec([digests.get(task.name, "") for task in call.dag.tasks], fingerprints=fingerprints)
-        encoded = wire.encode(self._settings.apply(spec, call, digests), is_sound=True)
+        encoded = wire.encode(self._settings.apply(spec, call, digests, has_data=bool(blobs)), is_sound=True)
         if (size_bytes := len(encoded) + sum(map(len, payloads.values()))) > MAX_CALL_BYTES:
             raise UsageError(
                 f"the call of {spec.result!r} has {size_bytes:,} bytes of tasks, and the limit is {MAX_CALL_BYTES:,}; "

@@ -67,7 +67,7 @@ class CallSettings:
             "with this option at the top of the script, or of a module that the script imports"
         )
 
-    def apply(self, spec: DagSpec, call: WiredCall, payloads: Mapping[str, str]) -> DagSpec:
+    def apply(self, spec: DagSpec, call: WiredCall, payloads: Mapping[str, str], *, has_data: bool) -> DagSpec:
         """The dag of a call as it is logged. `payloads` has the digest for each task."""
         others: dict[Setting, dict[str, None]] = {}
         for task in call.tasks:
@@ -75,11 +75,22 @@ class CallSettings:
                 others.setdefault(setting, {})[payloads[task.name]] = None
         plain = replace(self.profile, environment=None, runs_functions=False)
         profiles = tuple([(setting.applied(plain).encoded(), (*codes,)) for setting, codes in others.items()])
-        tasks = tuple([self._placed(task, is_result=task.name == spec.result) for task in spec.tasks])
+        kept = {task.name for task in call.tasks if task.job_options.persist}
+        tasks = tuple(
+            [
+                self._placed(task, is_result=task.name == spec.result, is_kept=task.name in kept, has_data=has_data)
+                for task in spec.tasks
+            ]
+        )
         return replace(spec, tasks=tasks, other_profiles=profiles, ingredients=None, former_fingerprints=None)
 
-    def _placed(self, task: TaskSpec, *, is_result: bool) -> TaskSpec:
-        """A result that the caller has seen must never be computed again, so it is stored."""
+    def _placed(self, task: TaskSpec, *, is_result: bool, is_kept: bool, has_data: bool) -> TaskSpec:
+        """A result that the caller has seen must never be computed again, so it is stored until the run completes."""
         inherits_pool = self._pool and not parse_queue_option(task.queue)[1]
         queue = own_queue(task.queue, self._pool) if inherits_pool else task.queue
-        return task._replace(queue=queue, persist=task.persist or is_result)
+        return task._replace(
+            queue=queue,
+            persist=task.persist or is_result,
+            is_stored_for_caller=is_result and not is_kept,
+            has_large_arguments=has_data,
+        )

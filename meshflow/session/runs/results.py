@@ -250,7 +250,11 @@ def pickle_of(
         else _read(ask, run, value, request_save)
     )
     if data is None and is_persistent(value.blob):
-        raise NotFound(f"the result of {what} no longer exists: the store had no room for it, or has lost its file")
+        raise NotFound(
+            f"the result of {what} no longer exists: a large result that only passes between calls is deleted when its "
+            "run completes, unless you set persist=True or keep_data; otherwise the store had no room for it, or has "
+            "lost its file"
+        )
     if data is None:
         raise NotFound(
             f"the result of {what} was larger than 64 KiB and no longer exists: such a result is deleted when all "
