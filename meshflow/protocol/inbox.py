@@ -3,6 +3,9 @@
 from meshflow.ids import RunId, dag_run_id, short_digest, workflow_of
 from meshflow.protocol.structs import Struct
 
+_ID_PREFIX = "w"
+"""No context begins with it, and no parser takes such an ID for a number."""
+
 
 class SentValue(Struct, tag=175):
     """A value for the tasks that wait for `name`."""
@@ -12,13 +15,17 @@ class SentValue(Struct, tag=175):
     is_json: bool
     """False: the text is as a person has typed it."""
     context: str = ""
-    """In a retry, for a value that a called wait has got before: only a wait with this context gets it."""
+    """In a retry, for a value that a called wait has got before: only a wait with this context gets it. Or the ID of a
+    wait, which version 0.4.0 takes for a context that no wait has."""
     user: str = ""
     """Who has sent the value."""
-    wait_id: str = ""
-    """The only wait that may get the value. It is the `context` too, so that version 0.4.0 gives it to no other."""
     key: str = ""
     """Chosen by the sender. An inbox has at most one value with each key."""
+
+    @property
+    def wait_id(self) -> str:
+        """The only wait that may get the value; empty: it was sent by name."""
+        return self.context if self.context.startswith(_ID_PREFIX) else ""
 
 
 class ValueWait(Struct, tag=176):
@@ -48,8 +55,8 @@ class ValueWait(Struct, tag=176):
 
 
 def wait_id(dag_run: RunId, task: int) -> str:
-    """The ID of the wait of a task. The letter keeps parsers from taking it for a number."""
-    return "w" + short_digest(f"{dag_run} {task}".encode(errors="surrogatepass"))[:12]
+    """The ID of the wait of a task."""
+    return _ID_PREFIX + short_digest(f"{dag_run} {task}".encode(errors="surrogatepass"))[:12]
 
 
 def inbox_of(run: RunId) -> RunId:

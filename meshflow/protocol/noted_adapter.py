@@ -16,7 +16,7 @@ from meshflow.protocol.inbox import SentValue, ValueWait
 from meshflow.protocol.keyspace_messages import Keeper
 from meshflow.protocol.outcomes import Note, Outcome, OutcomeFacts, Topic
 from meshflow.protocol.records import Batch, Noted
-from meshflow.protocol.structs import Struct
+from meshflow.protocol.structs import Struct, replace
 from meshflow.protocol.suspension import Suspension
 
 
@@ -99,7 +99,7 @@ def as_noted(entry: TypedEntry) -> Noted:
         case CallerSuspended():
             return Noted("is suspended while it waits for its calls", entry.task, suspension=entry.suspension)
         case SentValue():
-            return Noted("", sent=entry)
+            return Noted(entry.key, sent=entry)  # A store of version 0.4.0 drops the field, but keeps the text.
         case Note():
             return Noted(_NOTE_STARTS.get(entry.topic, "") + entry.detail, note=entry)
         case _:
@@ -144,7 +144,10 @@ def _infer(text: str) -> Note | NodeUnobserved | None:
 
 def sent_value(batch: Batch) -> SentValue | None:
     """The value in a batch of an inbox."""
-    return next((entry.sent for entry in batch.entries if isinstance(entry, Noted)), None)
+    for entry in batch.entries:
+        if isinstance(entry, Noted) and entry.sent is not None:
+            return replace(entry.sent, key=entry.text)
+    return None
 
 
 def with_values(inbox: Iterable[Batch]) -> Iterator[tuple[Batch, SentValue]]:

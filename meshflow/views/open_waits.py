@@ -4,9 +4,10 @@ from collections import deque
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from meshflow.protocol.inbox import ValueWait
+from meshflow.protocol.inbox import ValueWait, wait_id
 from meshflow.protocol.noted_adapter import with_values
 from meshflow.protocol.records import Batch
+from meshflow.protocol.structs import replace
 from meshflow.views.run import DagView, RunView
 
 
@@ -33,7 +34,13 @@ def begun_waits(dag: DagView) -> Iterator[tuple[int, ValueWait]]:
     """The waits for values that have begun, with the numbers of their tasks."""
     for number, task in enumerate(dag.tasks):
         if task.wait and dag.spec_of(number).takes_value:
-            yield number, task.wait
+            yield number, task.wait if task.wait.id else _completed(task.wait, dag, number)
+
+
+def _completed(wait: ValueWait, dag: DagView, task: int) -> ValueWait:
+    """A node of version 0.4.0 has written the entry, or has passed it on without its new fields."""
+    own_id = wait_id(dag.run, task)
+    return replace(wait, id=own_id if own_id in wait.command else "", about=dag.spec_of(task).wait_about)
 
 
 def open_waits(view: RunView, inbox: Sequence[Batch], now: float) -> list[OpenWait]:

@@ -6,8 +6,10 @@ from meshflow.core.owner.validation import violations
 from meshflow.ids import NodeId
 from meshflow.protocol.inbox import SentValue, inbox_of, wait_id
 from meshflow.protocol.messages import RunOpen
+from meshflow.protocol.noted_adapter import as_noted, sent_value
 from meshflow.protocol.records import Batch, Noted, State, Stop
 from meshflow.protocol.requests import Append, AskStop, LoadRun, ReadLog
+from meshflow.protocol.structs import replace
 from tests.core.builders import RUN, WF, dag, finished, task
 from tests.core.noding import Noding
 from tests.core.owning import WALL_OFFSET_S, Blueprints
@@ -23,7 +25,7 @@ def waiting(edges: str = "a>b") -> Noding:
 
 def send(noding: Noding, text: str, at: float = 0.0, name: str = "ok", to: str = "") -> None:
     seq = len(noding.store.perform([ReadLog(inbox_of(WF))])[0])
-    entry = Noted("", sent=SentValue(name, text, False, context=to, wait_id=to))
+    entry = Noted("", sent=SentValue(name, text, False, context=to))
     noding.store.perform([Append(Batch(inbox_of(WF), seq, text, (entry,), WALL_OFFSET_S + at))])
 
 
@@ -69,6 +71,12 @@ def test_a_value_with_an_id_reaches_only_its_wait_under_any_owner() -> None:
     assert started(noding, 3.0) == [("b", "for b")]
     send(noding, "again", to=wait_id(RUN, 1))
     assert started(noding, 100.0) == [("b", "for b"), ("a", None)]
+
+
+def test_the_key_of_a_value_survives_a_store_that_drops_new_fields() -> None:
+    value = SentValue("ok", "1", False, key="once")
+    stored = replace(as_noted(value), sent=replace(value, key=""))
+    assert sent_value(Batch(inbox_of(WF), 0, "", (stored,), 0.0)) == value
 
 
 def test_a_new_owner_keeps_the_deadline() -> None:

@@ -38,7 +38,7 @@ def test_only_a_completed_run_loses_only_its_intermediate_results(calm_pair):
     failed = calm_pair.submit(calm_pair.write("training.py", SCRIPT), {"works": False})
     assert finish(failed) is State.FAILED
     run = failed.retry({"works": True})
-    assert finish(run) is State.COMPLETED
+    assert finish(run) is State.COMPLETED, run.reason
     eventually(lambda: run.session.load(run.id).state.is_final, "the record is finished")
     assert run.result() == failed.result("step_5")
     for name in ("step_3", "step_4", "step_6"):

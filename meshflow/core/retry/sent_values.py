@@ -73,7 +73,7 @@ def repeated_values(inbox: Sequence[Batch], dags: Collection[OldDag]) -> list[Ba
             if task.wait and task.wait.seq >= 0 and task.state is State.COMPLETED:
                 contexts[task.wait.context] = task.wait.seq
     return [
-        replace(inbox[seq], entries=(as_noted(replace(value, context=context, wait_id="", key="")),))
+        replace(inbox[seq], entries=(as_noted(replace(value, context=context, key="")),))
         for context, seq in contexts.items()
         if context and (value := sent_value(inbox[seq]))
     ]

@@ -15,7 +15,7 @@ from meshflow.errors import MeshflowError, UsageError, WaitClosed
 from meshflow.models.sent_values import pack_value, unpack_value
 from meshflow.protocol import wire
 from meshflow.protocol.graph import DagDefinition, TaskSpec, WorkflowSpec
-from meshflow.protocol.inbox import SentValue, inbox_of, wait_id
+from meshflow.protocol.inbox import SentValue, inbox_of
 from meshflow.protocol.messages import RunOpen
 from meshflow.protocol.noted_adapter import (
     as_noted,
@@ -65,7 +65,7 @@ def send_value(
             raise UsageError(
                 f"the {word} is {text!r:.80}, but must be a text of 1 to {_MAX_KEY_CHARS} printable characters"
             )
-    sent = replace(pack_value(name, value), user=run.session._user(), context=id or "", wait_id=id or "", key=key or "")
+    sent = replace(pack_value(name, value), user=run.session._user(), context=id or "", key=key or "")
     if run.record.has_parts:
         raise UsageError(f"run {run.id} is a flow of flows; send the value to the run of one flow: meshflow runs")
     mesh = run.session.mesh
@@ -147,12 +147,12 @@ def _find(view: RunView, sent: SentValue) -> tuple[DagView, int]:
     """The task of the wait with the ID of a value."""
     for dag in view.dags.values():
         for number, wait in begun_waits(dag):
-            if (wait.id or wait_id(dag.run, number)) == sent.wait_id:
+            if wait.id == sent.context:
                 if wait.name != sent.name:
                     raise UsageError(f"the wait {sent.wait_id} is for {wait.subject}, not for {sent.name!r}")
                 return dag, number
     raise NotFound(
-        f"run {view.run} has no wait with the ID {sent.wait_id!r}; see its waits: meshflow status {view.run}"
+        f"run {view.run} has no wait with the ID {sent.context!r}; see its waits: meshflow status {view.run}"
     )
 
 
