@@ -67,7 +67,11 @@ class MemoryFile:
 
     def seal(self) -> None:
         """Let nobody change the file any more. Raises OSError unless it is a file in memory that allows this."""
-        fcntl.fcntl(self.fileno, linux.F_ADD_SEALS, _SEALS)
+        try:
+            fcntl.fcntl(self.fileno, linux.F_ADD_SEALS, _SEALS)
+        except PermissionError:  # A task may return a file that its node has sealed before.
+            if fcntl.fcntl(self.fileno, linux.F_GET_SEALS) & _SEALS != _SEALS:
+                raise
 
     def flatten(self) -> bytes:
         """The value as bytes, for another host.
