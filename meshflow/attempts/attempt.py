@@ -69,6 +69,11 @@ class TaskAttempt(Struct, frozen=False, kw_only=True):
         return self.task._may_suspend
 
     @property
+    def has_default_timeout(self) -> bool:
+        """Whether its timeout comes from its workflow."""
+        return self.task._has_default_timeout
+
+    @property
     def call_defaults(self) -> bytes:
         """The pickled defaults for the tasks that it calls."""
         return self.task._defaults

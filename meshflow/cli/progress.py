@@ -23,6 +23,7 @@ from meshflow.core.run import notes
 from meshflow.core.run.counts import is_done_call
 from meshflow.protocol.outcomes import Cause
 from meshflow.protocol.records import State
+from meshflow.protocol.suspension import RECURSION_DEPTH
 from meshflow.queue.const import JobType
 from meshflow.queue.models import JobEvent
 from meshflow.session.runs import fit_check
@@ -144,6 +145,11 @@ class Progress:
     def _show_task(self, event: JobEvent, now: float) -> None:
         key = (event.dag, event.name)
         shape, is_work = self._shapes.find(*key)
+        depths = self._view.dags[event.dag].call_depths
+        if depths and not shape.wait_name and depths.get(event.name.partition("[")[0], 0) >= RECURSION_DEPTH:
+            if event.word != "started" and not shape.is_builtin:
+                self._count(event)
+            return  # An endless recursion would print hundreds of lines before its error.
         if event.word == "started":
             self._done.discard(key)  # It runs once more, because its result was lost.
             if self._is_live:

@@ -222,6 +222,10 @@ class Node:
         """The attempts that wait for their calls in a process here."""
         return self._worker.waiting_callers.waiting
 
+    def has_waited_for_calls(self, attempt: Attempt) -> bool:
+        """Whether an attempt on this node is a caller."""
+        return attempt in self._worker.waiting_callers.known
+
     def note_memory_shortage(self, now: float) -> None:
         """Suspend some of the waiting callers."""
         self._jobs_at = now

@@ -75,6 +75,7 @@ _NOT_FINGERPRINTED = frozenset(
     "_job_resumes",
     "_job_limit",
     "_may_suspend",
+    "_has_default_timeout",
     "_retry_on",
     "_trace",
     "_is_eager",
@@ -138,6 +139,8 @@ class BaseTask:
     _job_resumes = 0
     _job_limit = ""
     _may_suspend = False
+    _has_default_timeout = False
+    """Whether its timeout comes from its workflow."""
     _retry_on: RetryOn = None
     _job_needs = ""
     _job_environment = ""

@@ -21,6 +21,7 @@ from meshflow.core.membership.membership import MemberFields
 from meshflow.core.membership.relaying import route, unwrap
 from meshflow.core.node import Node
 from meshflow.core.upkeep.schedules import is_request_of_loader
+from meshflow.core.worker.waiting_callers import suspended_report
 from meshflow.errors import StoreUnavailable
 from meshflow.event_log import log_event, log_problem
 from meshflow.ids import NodeId, is_calls, workflow_of
@@ -624,10 +625,12 @@ class NodeLoop:
     def terminated(self, finished: Finished) -> None:
         """Another program has ended a task process with SIGTERM. Service managers and batch systems send this signal to
         all processes of a node at once, and then the node cannot drain. In this case the task runs again on another
-        node, as if this node had been killed."""
+        node, as if this node had been killed. A caller counts as suspended, because it may see many such restarts."""
 
         def decide() -> None:
-            if self.node.is_draining:
+            if self.node.is_draining and self.node.has_waited_for_calls(finished.attempt):
+                self.finished(suspended_report(finished))
+            elif self.node.is_draining:
                 self.stopped.set()
             else:
                 self.finished(finished)

@@ -66,13 +66,20 @@ class CallerSuspended(Struct):
     suspension: Suspension
 
 
+class TimeoutStarted(Struct):
+    """The `timeout` of this caller passes at this time of the wall clock, however often it starts again."""
+
+    task: int
+    timeout_at: float
+
+
 class NodeUnobserved(Struct):
     """A node that records no dependencies has run tasks. Only owners of version 0.2.0 have logged this."""
 
 
 CallChange = CallFound | CallDropped | AwaitCancelled | CallerEnding | CallsVoided
 
-TypedEntry = WaitChanged | CallerSuspended | CallChange | SentValue | Note
+TypedEntry = WaitChanged | CallerSuspended | TimeoutStarted | CallChange | SentValue | Note
 """A `SentValue` is only in the inbox of a run. A `Note` is a warning that belongs to no attempt's end."""
 
 _FOUND = "found"
@@ -98,6 +105,8 @@ def as_noted(entry: TypedEntry) -> Noted:
             return Noted("starts afresh, and makes all its calls again", entry.task, is_afresh=True)
         case CallerSuspended():
             return Noted("is suspended while it waits for its calls", entry.task, suspension=entry.suspension)
+        case TimeoutStarted():
+            return Noted("its timeout has started", entry.task, timeout_at=entry.timeout_at)
         case SentValue():
             return Noted(entry.key, sent=entry)  # A store of version 0.4.0 drops the field, but keeps the text.
         case Note():
@@ -121,6 +130,8 @@ def read_noted(stored: Noted) -> TypedEntry | NodeUnobserved | None:
     """The entry that any version has stored in this form; None: it is only a message for the user."""
     if stored.task is not None and stored.wait is not None:
         return WaitChanged(stored.task, stored.wait)
+    if stored.task is not None and stored.timeout_at is not None:
+        return TimeoutStarted(stored.task, stored.timeout_at)
     if stored.task is not None and stored.suspension is not None:
         return CallerSuspended(stored.task, stored.suspension)
     if stored.task is not None and stored.cancelled_at:

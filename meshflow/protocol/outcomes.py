@@ -236,6 +236,11 @@ class Outcome(Struct):
 PLAIN = Outcome(Cause.NONE)
 
 
+def timed_out(timeout_s: float) -> Outcome:
+    """The outcome of an attempt that has reached its option `timeout`."""
+    return Outcome(Cause.TIMEOUT, f"ran longer than its timeout of {timeout_s:g} s")
+
+
 def summary_of(text: str) -> str:
     """The summary in an `Outcome.text`, for readers of JSON output."""
     return text.partition("\n")[0]

@@ -404,6 +404,7 @@ class Noted(Struct, tag=67):
     cancelled_at: float = 0.0
     ending: OutcomeFacts | None = None
     is_afresh: bool = False
+    timeout_at: float | None = None
 
 
 SingleEntry = (

@@ -11,6 +11,15 @@ AWAIT_SUSPENDABLE = "await_suspendable"
 SUSPEND = "suspend"
 """The action of the signal whose `request` is a `Suspension`. Unless the owner refuses, the node kills the process."""
 
+START_TIMEOUT = "start_timeout"
+"""The action by which a caller with its own `timeout` asks its owner to count that time across restarts."""
+
+EXCLUDE_WAITS = "exclude_waits"
+"""The action by which a caller tells its node that its `timeout` is only a default, for which waits do not count."""
+
+RECURSION_DEPTH = 10
+"""A task with at least this many callers above it counts as deep in a recursion."""
+
 SUSPENDED_OUTCOME = Outcome(Cause.SUSPENDED, "suspended while it waits for its calls")
 
 

@@ -311,6 +311,8 @@ class TaskFunction(Generic[T]):
         ordered, options = tuple(wiring.ordered(parents)), self._task_options(wiring)
         task = DecoratedTask(name, function, bound.args, bound.kwargs, ordered, **options)
         task._share_limit(_name_of(self.function))
+        if options.get("timeout") is not None and "timeout" not in self._options:
+            task._has_default_timeout = True
         return as_table(wiring.order(wiring.add(task, parents), after))
 
     @callable_in_tasks
@@ -338,6 +340,8 @@ class TaskFunction(Generic[T]):
         ordered, options = tuple(wiring.ordered(parents)), self._task_options(wiring)
         task = MappedTask(name, function, columns, bound.args, bound.kwargs, ordered, only_split, **options)
         task._share_limit(_name_of(self.function))
+        if options.get("timeout") is not None and "timeout" not in self._options:
+            task._has_default_timeout = True
         return as_table(wiring.order(wiring.add(task, parents), after))
 
     def _examples(self, wiring: Wiring) -> list[BaseTask]:

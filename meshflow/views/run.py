@@ -28,6 +28,7 @@ from meshflow.moved import former_names
 from meshflow.protocol.graph import DagSpec, Edge, WorkflowSpec
 from meshflow.protocol.noted_adapter import (
     CallChange,
+    TimeoutStarted,
     read_noted,
 )
 from meshflow.protocol.outcome_adapter import (
@@ -112,6 +113,8 @@ class DagView(TaskTable, frozen=False):
     """The number of these tasks. A mapped task counts as its instances."""
     call_edges: list[Edge] = field(default_factory=list)
     """The edges that lead to called tasks."""
+    call_depths: dict[str, int] = field(default_factory=dict)
+    """The number of callers above each called task, by name."""
 
     def define(self, spec: DagSpec) -> None:
         """Set the names and queues of the tasks. Must be called before any batch of this dag run is applied."""
@@ -127,6 +130,8 @@ class DagView(TaskTable, frozen=False):
         self.builtins += builtins
         self.builtin_count += len(builtins)
         self.call_edges += call.edges
+        caller = self.tasks[self.place(entry.caller)[0]]
+        self.call_depths.update(dict.fromkeys(entry.names, self.call_depths.get(caller.name, 0) + 1))
 
     def _add_instances(self, task: TaskView, entry: TaskEnded, count: int) -> None:
         TaskTable._add_instances(self, task, entry, count)
@@ -371,7 +376,7 @@ class RunView:
                 return self._claim_dag(dag, self._node_name(node), at)
             case RunEnded():
                 return self._end_dag(dag, entry, at)
-            case Noted(text=text, task=index) if not isinstance(read_noted(entry), CallChange):
+            case Noted(text=text, task=index) if not isinstance(read_noted(entry), TimeoutStarted | CallChange):
                 if index is None:
                     return [replace(_of_dag(JobNotedEvent, dag, at, self.run), reason=text)]
                 return [self._of_task(JobNotedEvent, dag, dag.tasks[index], at, reason=text)]

@@ -328,3 +328,16 @@ def test_overdue_run_starts_immediately() -> None:
 def test_cancelled_delayed_run_is_claimed_before_its_start_time() -> None:
     stopped = workflow_record(start_at=WALL_S + 60.0, stop=Stop.CANCEL)
     assert claims(member(ME)).consider(stopped, None, 0.0, WALL_S) == reading()
+
+
+def test_many_runs_with_healthy_owners_are_read_less_often_but_before_any_start() -> None:
+    made = claims(member(ME), member(ANN))
+    records = [workflow_record(owner=ANN)] * 10_000
+    for _ in range(10):
+        horizon_s = made.scan_request(0.0).starts_before
+        made.note_scan(records, 0.0)
+        assert horizon_s is not None
+        assert made.full_scan_at + ClaimSettings().scan_s < horizon_s
+    assert made.full_scan_at == 48.0
+    made.note_scan([*records, workflow_record(owner=DEAD)], 0.0)
+    assert made.full_scan_at == 0.0

@@ -7,7 +7,9 @@ import pytest
 from meshflow.core.owner.call_handler import CallHandler
 from meshflow.core.owner.value_waits import ValueWaits
 from meshflow.core.run.task_calls import TaskCalls
+from meshflow.core.worker.waiting_callers import WaitingCallers
 from meshflow.protocol.events import RunClaimed
+from meshflow.protocol.records import State
 from meshflow.testing.sim.scenario import Scenario
 from meshflow.testing.sim.violation import Violation
 from tests.sim.playing import VARIED, play
@@ -21,6 +23,21 @@ def test_ordinary_scenarios_interrupt_callers_and_end_waits_in_both_ways():
     assert any(each.state is None and each.ended_calls for each in callers)
     assert {each.attempt.run for each in callers} & {claim.run for claim in claims if claim.is_takeover}
     assert {each.wait.value is None for each in executions if each.wait} == {False, True}
+
+
+def test_scenarios_hold_if_callers_are_suspended_in_every_wait(monkeypatch):
+    begin_wait = WaitingCallers.begin_wait
+
+    def lack_memory(self, *arguments, **keywords):
+        begin_wait(self, *arguments, **keywords)
+        self.note_memory_shortage()
+
+    monkeypatch.setattr(WaitingCallers, "begin_wait", lack_memory)
+    for seed in range(4):
+        executions = play(Scenario(seed, runs=0, callers=4)).cluster.world.executions
+        assert any(
+            each.is_caller and each.state is State.FAILED and not each.has_planned_failure for each in executions
+        )
 
 
 def forget_used_values(original, self, *arguments):

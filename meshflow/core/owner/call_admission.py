@@ -25,6 +25,8 @@ class CallAdmission:
         self._settings = settings
         self._taken = dict.fromkeys(fold.tasks.names)
         self._counts: Counter[str] = Counter()
+        self._endless: dict[int, dict[str, None]] = {}
+        """For the outermost task of each recursion that has reached the limit: the local names that recur."""
 
     def entry_for(self, request: StartCall, task: int, caller: Caller) -> TaskCalled | None:
         """The log entry for a new call of a task; None: the task must end.
@@ -73,7 +75,7 @@ class CallAdmission:
 
     def _problems(self, task: int, own: Sequence[TaskSpec]) -> Iterator[str]:
         calls, settings = self._fold.calls, self._settings
-        if calls.depth_of(task) >= settings.max_call_depth:
+        if self._is_too_deep(task, own):
             yield f"calls are nested {settings.max_call_depth} deep, which is the limit; does the recursion end?"
         if len(calls.specs) + len(own) > settings.max_called_tasks:
             yield (
@@ -87,6 +89,25 @@ class CallAdmission:
                     f"{name!r} has concurrency= and calls itself, so its calls could wait for each other for ever; "
                     "move the limited work into a task of its own"
                 )
+
+    def _is_too_deep(self, task: int, own: Sequence[TaskSpec]) -> bool:
+        """Once a recursion has reached the limit, its other branches are refused too. They would multiply faster than
+        the error travels up."""
+        calls = self._fold.calls
+        if calls.depth_of(task) < self._settings.max_call_depth:
+            callers = self._with_callers(task) if self._endless else ()
+            return any(each.name in self._endless.get(above, ()) for above in callers for each in own)
+        names = {each: self._local_name(each) for each in self._with_callers(task)}
+        recurring = {name: None for name, count in Counter(names.values()).items() if count > 1}
+        if recurring:
+            outermost = min(each for each, name in names.items() if name in recurring)
+            self._endless[outermost] = recurring
+        return True
+
+    def _local_name(self, task: int) -> str:
+        name = self._fold.tasks.names[self._fold.mapped_of(task)]
+        call = self._fold.calls.of_task.get(task)
+        return name if call is None else call.local_names[name]
 
     def _with_callers(self, task: int) -> Iterator[int]:
         yield task

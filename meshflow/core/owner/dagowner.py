@@ -47,11 +47,15 @@ from meshflow.protocol.member import Member
 from meshflow.protocol.messages import Reports
 from meshflow.protocol.needs import NO_NEEDS, Needs
 from meshflow.protocol.noted_adapter import (
+    TimeoutStarted,
     as_noted,
 )
 from meshflow.protocol.outcome_adapter import read_stop, with_outcome
-from meshflow.protocol.outcomes import Note, Outcome, Topic
+from meshflow.protocol.outcomes import Note, Outcome, Topic, timed_out
 from meshflow.protocol.records import RunRecord, State, Stop, StopAsked
+
+_TIMEOUT_LAG_S = 1.0
+"""Without a restart, the caller's node should be first, because only the node can say where the task was."""
 
 _DOUBT_S = 10.0
 """A takeover may follow this long after a suspicion, if the others do not hear the refutation."""
@@ -141,6 +145,18 @@ class DagOwner:
         """The log has written a batch, for which `effects` have waited. Returns the effects to perform now."""
         self.scheduler.release_logged()
         return self._attempts.release(effects, now)
+
+    def start_timeout(self, task: int, now: float) -> None:
+        """A caller with its own `timeout` is about to make its first call."""
+        timeout_s = self.fold.tasks.shapes[task].timeout_s
+        if timeout_s is not None and task not in (self.fold.history.timeouts or ()):
+            timeout_at = now + self.scheduler.wall_offset_s + timeout_s + _TIMEOUT_LAG_S
+            self.scheduler.record(as_noted(TimeoutStarted(task, timeout_at)))
+
+    def _end_late_callers(self, tasks: Sequence[int]) -> None:
+        for task in tasks:
+            if task in self.fold.calls.callers:
+                self.calls.end_caller(task, timed_out(self.fold.tasks.shapes[task].timeout_s or 0.0))
 
     def pause(self, is_paused: bool) -> None:
         """Send no more jobs, or continue. Repeating this changes nothing."""
@@ -245,6 +261,8 @@ class DagOwner:
             self.scheduler.requeue_all()
         if self.fold.calls.callers and self.fold.stop is Stop.CANCEL:
             self.calls.endings.limit_cleanup(now)
+        if self.fold.history.timeouts:
+            self._end_late_callers(self.fold.history.timeouts.pop_due(now + self.scheduler.wall_offset_s))
         if self.fold.calls.changed:
             self.calls.advance()
         self.scheduler.release_due(now)
@@ -266,6 +284,8 @@ class DagOwner:
         """When `wake` and `flush` are next due without any input."""
         fits, faults = self.placement.fits, self.placement.faults
         due = min(self.scheduler.deadline(), self.liveness.deadline(), self.writer.deadline(), self._doubt_until)
+        if self.fold.history.timeouts:
+            due = min(due, self.scheduler.monotonic(self.fold.history.timeouts.next_at()))
         if self._calls is not None:
             due = min(due, self._calls.endings.give_up_at)
         if TAKEOVER in self.scheduler.suspensions:

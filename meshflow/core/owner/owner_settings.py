@@ -17,7 +17,7 @@ class OwnerSettings(Struct):
     max_called_tasks: int = 100_000
     """The number of tasks that the tasks of a dag run may call. It ends an endless loop."""
     max_call_depth: int = 200
-    """How deeply calls may be nested. Each waiting caller keeps a process."""
+    """How deeply calls may be nested."""
     keep_s: float = 60.0
     """Seconds that a dag run which does not complete waits at its end, until nodes have saved the large values in the
     store that a retry needs."""

@@ -29,7 +29,7 @@ from meshflow.protocol.outcomes import Outcome
 from meshflow.protocol.records import Batch, RunRecord, State, Stop, TaskEnded
 from meshflow.protocol.requests import LoadRun
 from meshflow.protocol.structs import Struct, replace
-from meshflow.protocol.suspension import SUSPEND
+from meshflow.protocol.suspension import START_TIMEOUT, SUSPEND
 from meshflow.protocol.task_calls import AWAIT_CALLS, CALL, END_CALLS
 
 _FAILURES = (State.FAILED, State.ABORTED)
@@ -102,8 +102,8 @@ class Relay:
             if (task := task_of(signal.key)) is not None and self._is_current(signal.key):
                 self.dag.calls.signal(sender, signal, task)
             return []
-        if signal.action == SUSPEND:
-            return self._suspend(sender, signal, now)
+        if signal.action in (SUSPEND, START_TIMEOUT):
+            return self._from_caller(sender, signal, now)
         if signal.action == "flush":
             self.dag.writer.write_provenance(None)
             self.dag.log.add(then=[Send(sender, SignalAnswer(signal.key, {}))])
@@ -119,12 +119,15 @@ class Relay:
             self._joining[signal.key] = caller_of(signal.key)
         return []
 
-    def _suspend(self, sender: NodeId, signal: Signal, now: float) -> list[Effect]:
+    def _from_caller(self, sender: NodeId, signal: Signal, now: float) -> list[Effect]:
         from meshflow.core.owner.suspension_requests import answer_suspension  # Few runs need it.
 
         task = task_of(signal.key)
         if task is None or not self._is_current(signal.key):
             return []
+        if signal.action == START_TIMEOUT:
+            self.dag.start_timeout(task, now)
+            return [Send(sender, SignalAnswer(signal.key, {}))]
         return [Send(sender, answer_suspension(self.dag, signal, task, now))]
 
     def _is_current(self, key: str) -> bool:

@@ -86,8 +86,7 @@ class ReportHandler:
             self._blobs.discard(task, report.value)
             return [Emit(ResultDiscarded(*attempt, sender))]
         if report.facts is not None and report.facts.cause is Cause.SUSPENDED:
-            end = suspended_entry(report, self._attempts.names.get(sender, sender))
-            return self._attempts.end(end) if self._attempts.remove(task) else []
+            return self._suspended(sender, report)
         is_ending = False
         if task in self._fold.calls.callers:
             if is_cleanup_cut_short(report, self._fold):
@@ -126,6 +125,13 @@ class ReportHandler:
         if end.state is State.FAILED:
             return self._failed(sender, report, end, now)
         return self._attempts.end(end)
+
+    def _suspended(self, sender: NodeId, report: Finished) -> list[Effect]:
+        task = report.attempt.task
+        if self._fold.tasks.shapes[task].at_most_once:
+            return self._attempts.lose(task, "it was terminated with its node")
+        end = suspended_entry(report, self._attempts.names.get(sender, sender))
+        return self._attempts.end(end) if self._attempts.remove(task) else []
 
     def _hand_back(self, sender: NodeId, report: Finished) -> bool:
         """Whether the node could not load the task, and another node is left to try."""

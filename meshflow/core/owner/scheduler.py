@@ -346,11 +346,15 @@ class DagScheduler:
             return self.limits is not None and self.limits.is_holding(task)
         return state in self.suspensions
 
+    def monotonic(self, wall_at: float) -> float:
+        """When the wall clock has reached this time."""
+        return wall_at - self.wall_offset_s + _ROUNDING_S
+
     def deadline(self) -> float:
         """When `release_due` or `release_awaiting` is next due."""
         due = math.inf if self._retry_at is None else self._retry_at.next_at()
         if self.suspended_callers:
-            due = min(due, self.suspended_callers.deadline() - self.wall_offset_s + _ROUNDING_S)
+            due = min(due, self.monotonic(self.suspended_callers.deadline()))
         if self.value_waits:
             due = min(due, self.value_waits.deadline())
         return min(due, self.limits.deadline()) if self.limits else due

@@ -3,6 +3,7 @@
 from collections import Counter
 from typing import NamedTuple
 
+from meshflow.core.dispatch.deadlines import Deadlines
 from meshflow.core.run.needs import RunNeeds
 from meshflow.core.run.task_calls import TaskCalls
 from meshflow.ids import NodeId
@@ -40,6 +41,13 @@ class AttemptHistory:
         """What each caller waits for that is suspended, or is about to be."""
         self.suspended: dict[int, None] = {}
         """The callers whose last attempt was suspended. Their calls are not orphaned until they start again."""
+        self.timeouts: Deadlines[int] | None = None
+        """When the timeouts of callers pass, by the wall clock. The owner removes those that are due."""
+
+    def start_timeout(self, task: int, timeout_at: float) -> None:
+        """This time holds until the caller fails, or is interrupted at a checkpoint."""
+        self.timeouts = self.timeouts or Deadlines()
+        self.timeouts.set(task, timeout_at)
 
     def note_retry(self, end: TaskEnded, node: NodeId) -> None:
         """An attempt on this node has ended, and another one follows."""
@@ -50,6 +58,8 @@ class AttemptHistory:
             self._calls.changed[task] = None
             return
         self.suspensions.pop(task, None)
+        if self.timeouts and (end.state is State.FAILED or cause is Cause.INTERRUPTED):
+            self.timeouts.drop(task)
         self._calls.note_restart(task, end.attempt if end.state is State.LOST else None)
         if cause is Cause.INTERRUPTED:
             self.resumes[task] += 1
@@ -81,4 +91,6 @@ class AttemptHistory:
     def note_reopened(self, task: int, *, is_lost: bool) -> None:
         """A task that had ended runs again, because its result is lost or its files are needed."""
         self.losses[task] += is_lost
+        if self.timeouts:
+            self.timeouts.drop(task)
         self._calls.note_reopened(task)

@@ -62,6 +62,7 @@ from meshflow.protocol.noted_adapter import (
     CallerSuspended,
     CallFound,
     CallsVoided,
+    TimeoutStarted,
     WaitChanged,
     read_noted,
 )
@@ -349,6 +350,8 @@ class DagRun(TaskGraph):
                 match read_noted(entry):
                     case WaitChanged(task=task, wait=wait):
                         self.value_waits[task] = wait
+                    case TimeoutStarted(task=task, timeout_at=timeout_at):
+                        self.history.start_timeout(task, timeout_at)
                     case CallerSuspended(task=task, suspension=suspension):
                         self.history.suspensions[task] = suspension
                     case CallFound() | CallDropped() | AwaitCancelled() | CallerEnding() | CallsVoided() as change:

@@ -9,14 +9,19 @@ import math
 
 from meshflow.core.worker.worker_settings import WorkerSettings
 from meshflow.protocol.attempts import Attempt
-from meshflow.protocol.structs import Struct
-from meshflow.protocol.suspension import SuspendRequest, Trigger
+from meshflow.protocol.messages import Finished
+from meshflow.protocol.outcome_adapter import with_outcome
+from meshflow.protocol.records import State
+from meshflow.protocol.structs import Struct, replace
+from meshflow.protocol.suspension import RECURSION_DEPTH, SUSPENDED_OUTCOME, SuspendRequest, Trigger
 
 _FIRST_PAUSE_S = 0.5
 _LAST_PAUSE_S = 60.0
 
-_DEEP = 10
-"""A task below this number of callers is part of a recursion."""
+
+def suspended_report(killed: Finished) -> Finished:
+    """The report of a suspended attempt. With its state, an owner of version 0.4.0 repeats it, and counts no loss."""
+    return with_outcome(replace(killed, state=State.CANCELLED), SUSPENDED_OUTCOME)
 
 
 class _Caller(Struct, frozen=False):
@@ -43,7 +48,7 @@ class WaitingCallers:
 
     def begin_wait(self, attempt: Attempt, depth: int, now: float, *, may_suspend: bool) -> None:
         """An attempt with `depth` callers above it waits."""
-        caller = self.known.setdefault(attempt, _Caller(may_suspend, depth >= _DEEP))
+        caller = self.known.setdefault(attempt, _Caller(may_suspend, depth >= RECURSION_DEPTH))
         if caller.since is None:
             caller.since = now
         self.waiting[attempt] = caller

@@ -33,7 +33,7 @@ from meshflow.core.worker.outbox import FEW_REPORTS, FEW_REPORTS_DELAY, Outbox, 
 from meshflow.core.worker.pace import BRIEF_S, Pace, kind_of, median_s
 from meshflow.core.worker.recent import Recent
 from meshflow.core.worker.signals import PendingSignals
-from meshflow.core.worker.waiting_callers import WaitingCallers
+from meshflow.core.worker.waiting_callers import WaitingCallers, suspended_report
 from meshflow.core.worker.worker_settings import WorkerSettings
 from meshflow.ids import NodeId, RunId, calls_of, is_calls, workflow_of
 from meshflow.protocol.asks import OwnerLookup, PendingAsks
@@ -55,13 +55,13 @@ from meshflow.protocol.messages import (
     Work,
 )
 from meshflow.protocol.needs import NO_NEEDS
-from meshflow.protocol.outcome_adapter import read_outcome, with_outcome
+from meshflow.protocol.outcome_adapter import read_outcome
 from meshflow.protocol.outcomes import Cause
 from meshflow.protocol.permits import USE_PERMIT
 from meshflow.protocol.records import RunRecord, State, Value
 from meshflow.protocol.requests import LoadRun, WriteOutput
 from meshflow.protocol.structs import replace
-from meshflow.protocol.suspension import AWAIT_SUSPENDABLE, SUSPENDED_OUTCOME
+from meshflow.protocol.suspension import AWAIT_SUSPENDABLE
 from meshflow.protocol.task_calls import AWAIT_CALLS, CALL, INSTRUMENTS
 
 _MAX_CODES = 256
@@ -318,8 +318,7 @@ class Worker:
     def finished(self, report: Finished, now: float) -> None:
         """An attempt has ended, so its slot is free."""
         if report.attempt in self._signals.suspended and read_outcome(report).cause is Cause.KILLED:
-            # With this state, an owner of version 0.4.0 repeats the task, and counts no loss.
-            report = with_outcome(replace(report, state=State.CANCELLED), SUSPENDED_OUTCOME)
+            report = suspended_report(report)
         own_s = report.ended_at - report.started_at
         is_short_step = report.files and own_s < min(BRIEF_S, self._stale_s)  # Otherwise jobs would become stale.
         if (held := self._end((report.attempt,), own_s, now, _FILES_SHARE if is_short_step else 1.0)) is None:

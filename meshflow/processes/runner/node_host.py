@@ -1,10 +1,12 @@
 """The host of an attempt in a task process (`attempts/host.py`)."""
 
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
 from meshflow.attempts.attempt import TaskAttempt
 from meshflow.attempts.recording_host import RecordingHost
+from meshflow.errors import RequestFailed
 from meshflow.models import calling, task_context
 from meshflow.models.job_options import JobOptions
 from meshflow.models.option_table import RetryOn
@@ -18,6 +20,7 @@ from meshflow.processes.runner.reset import ProcessState
 from meshflow.protocol.jobs import SingleJob
 from meshflow.protocol.needs import NO_NEEDS
 from meshflow.protocol.outcomes import Outcome
+from meshflow.protocol.suspension import EXCLUDE_WAITS, START_TIMEOUT
 from meshflow.system import process_group
 from meshflow.system.memory_file import MemoryFile
 from meshflow.system.shared_progress import HALT
@@ -80,5 +83,8 @@ class NodeHost(RecordingHost, frozen=False, kw_only=True):
     def _make_caller(self, attempt: TaskAttempt) -> "TaskCaller":
         from meshflow.processes.runner.task_caller import TaskCaller  # Most tasks call none.
 
+        if attempt.job.timeout_s is not None:
+            with suppress(RequestFailed):  # An owner of version 0.4.0 refuses.
+                self.link.ask_node(EXCLUDE_WAITS if attempt.has_default_timeout else START_TIMEOUT, {})
         self.caller = TaskCaller(self.client, attempt)
         return self.caller

@@ -44,7 +44,7 @@ from meshflow.protocol.outcomes import Cause, Note, Outcome, Topic
 from meshflow.protocol.records import State, Value
 from meshflow.protocol.requests import GetBlob
 from meshflow.protocol.structs import replace
-from meshflow.protocol.suspension import AWAIT_SUSPENDABLE, SUSPEND, SuspendRequest
+from meshflow.protocol.suspension import AWAIT_SUSPENDABLE, RECURSION_DEPTH, SUSPEND, SuspendRequest
 from meshflow.protocol.task_calls import (
     AWAIT_CALLS,
     CALL,
@@ -521,6 +521,14 @@ class TaskCaller:
             )
         if self._forwarded and ended.state is State.COMPLETED:
             return replace(ended, outcome=replace(ended.outcome, cause=Cause.FORWARDED, task=self._forwarded))
+        return self._without_own_traceback(ended) if ended.outcome.task else ended
+
+    def _without_own_traceback(self, ended: AttemptEnd) -> AttemptEnd:
+        """A task deep in a recursion adds no frames to an error that it only passes on."""
+        is_deep = self._job.called is not None and self._job.called.depth >= RECURSION_DEPTH
+        for end in [*self._ends.by_key.values()] if is_deep else ():
+            if end.failure and (end.failure.task, end.failure.summary) == (ended.outcome.task, ended.outcome.summary):
+                return replace(ended, outcome=replace(ended.outcome, details=end.failure.details))
         return ended
 
 

@@ -49,6 +49,11 @@ class Assignment(Struct, frozen=False, eq=False):
     """The number of processes that died when this was their next job, but had not started."""
     is_calling: bool = False
     """Whether it has called tasks. No job waits behind it in its process, because it may wait for that job."""
+    excludes_waits: bool = False
+    """Whether its timeout stands still while it waits for its calls."""
+    untimed_call: int | None = None
+    """The request whose answer starts its timeout again, with `timeout_left_s`."""
+    timeout_left_s: float = 0.0
     started_at: float = 0.0
     """The start time on the clock of the event loop; 0 while it waits."""
     wall_started_at: float = 0.0

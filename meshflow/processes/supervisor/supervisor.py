@@ -48,10 +48,10 @@ from meshflow.protocol import wire
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.client_messages import AskVitals, StoreAnswers, Vitals
 from meshflow.protocol.dependencies import UNKNOWN
-from meshflow.protocol.jobs import BatchJob, ChainJob, GroupJob, InstanceJob, Job, TaskJob
+from meshflow.protocol.jobs import BatchJob, ChainJob, GroupJob, InstanceJob, Job, SingleJob, TaskJob
 from meshflow.protocol.messages import Completed, Finished, Output, Returned
 from meshflow.protocol.outcome_adapter import with_outcome
-from meshflow.protocol.outcomes import Cause, ErrorInfo, ErrorKind, Outcome
+from meshflow.protocol.outcomes import Cause, ErrorInfo, ErrorKind, Outcome, timed_out
 from meshflow.protocol.records import State, Usage, Value
 from meshflow.protocol.requests import (
     Answer,
@@ -67,7 +67,7 @@ from meshflow.protocol.requests import (
 )
 from meshflow.protocol.software import Fit
 from meshflow.protocol.structs import replace
-from meshflow.protocol.suspension import AWAIT_SUSPENDABLE
+from meshflow.protocol.suspension import AWAIT_SUSPENDABLE, EXCLUDE_WAITS
 from meshflow.protocol.task_calls import AWAIT_CALLS, CALL, END_CALLS
 from meshflow.system.error_analysis import classify_error, exit_error, with_error_output
 from meshflow.system.memory_file import MemoryFile
@@ -240,6 +240,9 @@ class Supervisor:
             answers = wire.encode(StoreAnswers(call, (None,), f"the answer cannot be handed on: {problem}"))
         process.caller_grace.note_answer(call, error)
         process.send(Reply(call, answers))
+        assignment = self._jobs[attempt]
+        if call == assignment.untimed_call and not process.kill_outcome:
+            self._start_timeout(assignment, assignment.timeout_left_s)
 
     def notify_stopping(self, attempt: Attempt) -> None:
         """Tell a task that its dag run must stop."""
@@ -512,13 +515,23 @@ class Supervisor:
             case TaskJob(timeout_s=limit_s) | InstanceJob(timeout_s=limit_s) | BatchJob(timeout_s=limit_s) if (
                 limit_s is not None
             ):
-                outcome = Outcome(Cause.TIMEOUT, f"ran longer than its timeout of {limit_s:g} s")
-                how = (assignment.attempt, outcome, self._settings.kill_grace_s)
-                assignment.timeout = self._loop.call_later(limit_s, partial(self.kill, *how, with_stack=True))
+                self._start_timeout(assignment, limit_s)
             case GroupJob() | BatchJob(calls=[_, _, *_]):
                 pid = self._pool.process_id(process)
                 expects_large = isinstance(assignment.job, ChainJob) and assignment.job.expects_large
                 split.watch(self._loop, process, assignment, pid, partial(self._divide, assignment), expects_large)
+
+    def _start_timeout(self, assignment: Assignment, left_s: float) -> None:
+        assert isinstance(assignment.job, SingleJob | BatchJob), assignment.job
+        how = (assignment.attempt, timed_out(assignment.job.timeout_s or 0.0), self._settings.kill_grace_s)
+        assignment.timeout = self._loop.call_later(left_s, partial(self.kill, *how, with_stack=True))
+
+    def _pause_timeout(self, assignment: Assignment, call: int) -> None:
+        if assignment.timeout is not None:
+            assignment.timeout.cancel()
+            assignment.timeout_left_s = assignment.timeout.when() - self._loop.time()
+            assignment.timeout = None
+            assignment.untimed_call = call
 
     def received(self, process: TaskProcess, frame: Frame) -> None:
         """A process has sent a frame.
@@ -542,7 +555,7 @@ class Supervisor:
                 if not isinstance(arguments, dict):
                     raise PeerError(f"the arguments of signal {action!r} are no dict")
                 if head is not None and number == head.number:
-                    if action in (CALL, AWAIT_CALLS, AWAIT_SUSPENDABLE, END_CALLS):
+                    if action in (CALL, AWAIT_CALLS, AWAIT_SUSPENDABLE, END_CALLS, EXCLUDE_WAITS):
                         self._call_signal(process, head, call, action, arguments)
                     else:
                         self._events.signal(head.attempt, call, action, arguments, data)
@@ -563,6 +576,12 @@ class Supervisor:
         if process.kill_outcome is _NODE_STOPPED:
             self.answer(head.attempt, call, None, _NODE_STOPPED.summary)
             return
+        if action == EXCLUDE_WAITS:
+            head.excludes_waits = True
+            self.answer(head.attempt, call, None)
+            return
+        if head.excludes_waits and action in (AWAIT_CALLS, AWAIT_SUSPENDABLE):
+            self._pause_timeout(head, call)
         process.caller_grace.note_signal(call, action)
         if action == END_CALLS:
             arguments = end_request(process.kill_outcome)

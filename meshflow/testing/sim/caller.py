@@ -7,6 +7,7 @@ from typing import TypeVar
 from meshflow.protocol import wire
 from meshflow.protocol.outcomes import Cause
 from meshflow.protocol.records import Value
+from meshflow.protocol.suspension import SUSPEND, Suspension
 from meshflow.protocol.task_calls import (
     AWAIT_CALLS,
     CALL,
@@ -23,7 +24,7 @@ from meshflow.testing.sim.programs import Program, define, result_of
 from meshflow.testing.sim.world import Execution
 
 T = TypeVar("T")
-Requests = Generator[tuple[str, CallRequest], bytes, T]
+Requests = Generator[tuple[str, CallRequest | Suspension], bytes, T]
 """Yields the action and the request of each signal, and is sent the encoded answer."""
 
 _PLACEHOLDER = "argument"
@@ -100,7 +101,10 @@ class ScriptedCaller:
 
     def _read_ends(self, action: str) -> Requests[None]:
         answer = yield action, ReadEnds(len(self._execution.ended_calls))
-        for end in wire.decode(CallEnds, answer).ends:
+        ends = wire.decode(CallEnds, answer)
+        if ends.suspend is not None:
+            yield SUSPEND, Suspension(ends.suspend.trigger, len(self._execution.ended_calls))
+        for end in ends.ends:
             self._execution.ended_calls.append(end.key)
             if not end.is_superseded:
                 self._ends[end.key] = end

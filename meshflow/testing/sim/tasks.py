@@ -23,6 +23,7 @@ from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State, Usage, Value
 from meshflow.protocol.requests import ExtendField, PutBlob, Request, SetFields, WriteOutput
 from meshflow.protocol.resources import CPUS, DURATION, GPUS, lacking, total_of
+from meshflow.protocol.suspension import SUSPEND
 from meshflow.testing.sim.caller import Requests, RunStopping, ScriptedCaller
 from meshflow.testing.sim.commits import Commits
 from meshflow.testing.sim.programs import Program, result_of, result_of_job
@@ -63,6 +64,7 @@ class _Process:
     job: SingleJob
     program: Program
     execution: Execution
+    is_suspending: bool = False
     step: int = 0
     """The number of signals that it has sent."""
     started: list[str] = field(default_factory=list)
@@ -374,7 +376,7 @@ class Tasks:
     def _continue_calls(self, process: _Process, answer: AnswerTask | None) -> None:
         """Send the next request of a caller, or end. `answer` None: this is its first request."""
         assert process.calls is not None
-        if answer is not None and not isinstance(answer.result, bytes):
+        if answer is not None and not isinstance(answer.result, bytes) and not process.is_suspending:
             self._end(process, Outcome(Cause.RAISED, answer.error))
             return
         try:
@@ -386,6 +388,7 @@ class Tasks:
             self._end(process, None)
         else:
             process.step += 1
+            process.is_suspending = action == SUSPEND
             arguments: dict[str, object] = {"request": wire.encode(request)}
             self._core.task_signal(process.job.attempt, process.step, action, arguments, None, self._world.clock.now)
             self._flush()
