@@ -89,6 +89,8 @@ _CALL_STARTS = {Cause.UNLOADABLE: "the function cannot be loaded: ", Cause.MISSI
 def with_outcome(carrier: C, outcome: Outcome) -> C:
     """The report or log entry with this outcome in place of its own."""
     facts = None if outcome == PLAIN else _facts(outcome)
+    if outcome.cause is Cause.SUSPENDED and isinstance(carrier, TaskEnded):
+        facts = None  # Version 0.4.0 takes this for a returned job, but cannot show a queued end with another cause.
     return replace(carrier, reason=encode_reason(outcome), facts=facts)
 
 
@@ -301,6 +303,8 @@ def _report_flags(report: Finished) -> Cause | None:
 
 
 def _entry_flags(entry: TaskEnded) -> Cause | None:
+    if entry.state is State.QUEUED and entry.retry and entry.node:
+        return Cause.SUSPENDED
     if entry.state is State.QUEUED or (entry.state is State.CANCELLED and entry.retry):
         return Cause.RETURNED if entry.links is None else Cause.DECLINED
     if entry.state is State.SKIPPED:

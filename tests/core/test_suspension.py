@@ -10,7 +10,9 @@ from meshflow.core.worker.waiting_callers import WaitingCallers, suspended_repor
 from meshflow.core.worker.worker_settings import WorkerSettings
 from meshflow.protocol import wire
 from meshflow.protocol.messages import Signal
+from meshflow.protocol.outcome_adapter import read_outcome
 from meshflow.protocol.outcomes import Cause
+from meshflow.protocol.records import TaskEnded
 from meshflow.protocol.suspension import RECURSION_DEPTH, SUSPEND, Suspension, Trigger
 from tests.core.builders import RUN, attempt, finished
 from tests.core.test_task_calls import ALONE, Calling, call
@@ -92,6 +94,14 @@ def test_a_suspended_caller_keeps_its_place_and_waits_for_its_call_through_a_tak
     assert not run.fold.calls.is_orphaned(run.fold.calls.of_task[5])
     run.end(5)
     assert state(run) != SUSPENDED
+
+
+def test_the_logged_end_has_no_cause_that_version_0_4_0_would_lose():
+    run = with_caller()
+    suspend(run)
+    (end,) = [each for each in run.entries if isinstance(each, TaskEnded)]
+    assert end.facts is None
+    assert read_outcome(end).cause is Cause.SUSPENDED
 
 
 def test_a_timer_resumes_a_caller_any_number_of_times():

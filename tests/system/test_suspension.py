@@ -13,6 +13,8 @@ from tests.system.real_mesh import eventually, finish, printed, running, words
 
 pytestmark = pytest.mark.system
 
+BUSY = ("before_loop", "beside_thread", "beside_program")
+
 SHOP = """
 import asyncio, subprocess, threading, time
 from concurrent.futures import ThreadPoolExecutor
@@ -30,7 +32,13 @@ def in_pool():
     with ThreadPoolExecutor() as pool:
         pool.submit(plain).result()
 
+async def ask():
+    await asyncio.wait_for(wait_for("approval"), 3600)
+
 def in_loop():
+    asyncio.run(ask())
+
+def before_loop():
     asyncio.run(asyncio.wait_for(wait_for("approval"), 3600))
 
 def beside_thread():
@@ -41,7 +49,7 @@ def beside_program():
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE):
         plain()
 
-STYLES = {each.__name__: each for each in (plain, in_pool, in_loop, beside_thread, beside_program)}
+STYLES = {each.__name__: each for each in (plain, in_pool, in_loop, before_loop, beside_thread, beside_program)}
 
 @task
 def order(style):
@@ -74,7 +82,7 @@ def approve(mesh, run, style):
 def test_only_idle_callers_suspend_and_a_default_timeout_excludes_waits(tmp_path):
     with running(tmp_path, "a") as mesh:
         script = mesh.write("shop.py", SHOP.replace("TIMEOUT", "3"))
-        busy = {style: mesh.submit(script, {"style": style}) for style in ("beside_thread", "beside_program")}
+        busy = {style: mesh.submit(script, {"style": style}) for style in BUSY}
         for run in busy.values():
             await_question(run)
         idle = {style: mesh.submit(script, {"style": style}) for style in ("plain", "in_pool", "in_loop")}

@@ -7,7 +7,7 @@ import math
 import sys
 import threading
 import traceback
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from types import FrameType
 from typing import Any
 
@@ -25,11 +25,12 @@ def is_single_threaded() -> bool:
     return not any(_other_threads())
 
 
-def idle_s() -> float:
-    """For how long this process will do nothing unless a call ends; 0: it is busy. The current thread is waiting."""
+def idle_s(timed_loops: Container[object] | None = None) -> float:
+    """For how long this process will do nothing unless a call ends; 0: it is busy. The current thread is waiting.
+    If `timed_loops` is given, any other event loop with a timer counts as busy."""
     if process_tree.has_programs():
         return 0.0
-    return min(map(_thread_idle_s, _other_threads()), default=math.inf)
+    return min((_thread_idle_s(frame, timed_loops) for frame in _other_threads()), default=math.inf)
 
 
 def _other_threads() -> Iterator[FrameType]:
@@ -54,12 +55,14 @@ def _is_background(thread: threading.Thread, frame: FrameType) -> bool:
     return all(is_installed(each.f_code.co_filename) for each in stack)
 
 
-def _thread_idle_s(frame: FrameType) -> float:
+def _thread_idle_s(frame: FrameType, timed_loops: Container[object] | None) -> float:
     function = _function(frame)
     if function == _IDLE_POOL or (function in _WAITS and frame.f_locals.get("timeout") in (None, -1)):
         return math.inf
     if function.startswith("selectors.") and frame.f_back is not None and _function(frame.f_back) == _EVENT_LOOP:
-        return _loop_idle_s(frame.f_back.f_locals["self"])
+        loop = frame.f_back.f_locals["self"]
+        loop_s = _loop_idle_s(loop)
+        return loop_s if loop_s == math.inf or timed_loops is None or loop in timed_loops else 0.0
     return 0.0
 
 

@@ -108,6 +108,7 @@ class TaskCaller:
         self._client, self._job = client, job
         self._may_forward = may_forward and not isinstance(task, Step)
         """Whether the result of a call can be the result of the task. A step adds its files."""
+        self._calling_loops: set[object] = set()
         self._may_suspend = attempt.may_suspend
         self._settings = CallSettings(task, job, bundle)
         self._scope = Scope(load_defaults(attempt.call_defaults), self._settings.project, job.queue)
@@ -209,7 +210,9 @@ class TaskCaller:
         with _unobserved():
             from meshflow.processes.runner.suspending import plan_suspension  # Few callers need it.
 
-            suspension = plan_suspension(request, self._ends.count, self._ends.awaited, has_diverged=self.has_diverged)
+            suspension = plan_suspension(
+                request, self._ends.count, self._ends.awaited, self._calling_loops, has_diverged=self.has_diverged
+            )
         if suspension is not None:
             with suppress(RequestFailed):
                 self._client.ask_owner(SUSPEND, wire.encode(suspension))
@@ -345,6 +348,8 @@ class TaskCaller:
 
     def _track(self, key: str, call: WiredCall) -> None:
         self._unread[key] = None
+        if "asyncio" in sys.modules:
+            self._calling_loops.add(sys.modules["asyncio"]._get_running_loop())
         if not call.is_sleep:  # An approval does not depend on how often its caller has slept.
             self._requests.note_made(key)
         for earlier in call.arguments.values():
