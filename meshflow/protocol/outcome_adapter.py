@@ -89,7 +89,7 @@ _CALL_STARTS = {Cause.UNLOADABLE: "the function cannot be loaded: ", Cause.MISSI
 def with_outcome(carrier: C, outcome: Outcome) -> C:
     """The report or log entry with this outcome in place of its own."""
     facts = None if outcome == PLAIN else _facts(outcome)
-    if outcome.cause is Cause.SUSPENDED and isinstance(carrier, TaskEnded):
+    if outcome.cause is Cause.SUSPENDED and isinstance(carrier, TaskEnded) and _entry_flags(carrier) is outcome.cause:
         facts = None  # Version 0.4.0 takes this for a returned job, but cannot show a queued end with another cause.
     return replace(carrier, reason=encode_reason(outcome), facts=facts)
 
