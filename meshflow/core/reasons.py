@@ -326,6 +326,8 @@ def of_waiting(task: Task, subject: str, nodes: Sequence[Node], wait: Wait = UNK
     match wait.state:
         case TaskState.LIMITED if task.limit:
             return _of_limit(task, subject)
+        case TaskState.LIMITED:
+            return Reason("upstream_pending", subject, "waits until its caller has its resources again", task.queued_at)
         case TaskState.DEFERRED:
             return Reason("upstream_pending", subject, "waits until no later step can need its files", task.queued_at)
         case TaskState.TAKEOVER:

@@ -49,3 +49,18 @@ class PastCall(Struct, tag=241):
     """0: no `await` of it was cancelled."""
     cancelled_at: float = 0.0
     """By the caller's clock."""
+
+
+class ResourceHold(Struct, tag=188):
+    """An attempt at a caller has named resources."""
+
+    attempt: tuple[int, int]
+    """Its number and epoch."""
+    lender: str = ""
+    """As in `Loan`."""
+    instruments: str = ""
+    """See `Instruments.token`; empty: it has only limits."""
+    salted_by: tuple[int, int] | None = None
+    """The attempt that version 0.4.0 has made a part of the keys of the calls."""
+    is_refused: bool = False
+    """Whether the caller would have to repeat a call with `at_most_once`, and so may make no calls."""

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator
 from typing import assert_never
 
 from meshflow.ids import NodeId
+from meshflow.protocol.call_facts import ResourceHold
 from meshflow.protocol.inbox import SentValue, ValueWait
 from meshflow.protocol.keyspace_messages import Keeper
 from meshflow.protocol.outcomes import Note, Outcome, OutcomeFacts, Topic
@@ -73,13 +74,20 @@ class TimeoutStarted(Struct):
     timeout_at: float
 
 
+class ResourcesHeld(Struct):
+    """The running attempt at this task lends its named resources from now on."""
+
+    task: int
+    hold: ResourceHold
+
+
 class NodeUnobserved(Struct):
     """A node that records no dependencies has run tasks. Only owners of version 0.2.0 have logged this."""
 
 
 CallChange = CallFound | CallDropped | AwaitCancelled | CallerEnding | CallsVoided
 
-TypedEntry = WaitChanged | CallerSuspended | TimeoutStarted | CallChange | SentValue | Note
+TypedEntry = WaitChanged | ResourcesHeld | CallerSuspended | TimeoutStarted | CallChange | SentValue | Note
 """A `SentValue` is only in the inbox of a run. A `Note` is a warning that belongs to no attempt's end."""
 
 _FOUND = "found"
@@ -107,6 +115,8 @@ def as_noted(entry: TypedEntry) -> Noted:
             return Noted("is suspended while it waits for its calls", entry.task, suspension=entry.suspension)
         case TimeoutStarted():
             return Noted("its timeout has started", entry.task, timeout_at=entry.timeout_at)
+        case ResourcesHeld():
+            return Noted("holds its named resources", entry.task, hold=entry.hold)
         case SentValue():
             return Noted(entry.key, sent=entry)  # A store of version 0.4.0 drops the field, but keeps the text.
         case Note():
@@ -140,6 +150,8 @@ def read_noted(stored: Noted) -> TypedEntry | NodeUnobserved | None:
         return CallerEnding(stored.task, Outcome(stored.ending.cause, stored.text, error=stored.ending.error))
     if stored.task is not None and stored.is_afresh:
         return CallsVoided(stored.task)
+    if stored.task is not None and stored.hold is not None:
+        return ResourcesHeld(stored.task, stored.hold)
     if stored.task is not None and stored.call_event:
         return CallDropped(stored.task) if stored.call_event == _DROPPED else CallFound(stored.task)
     return stored.sent or stored.note or _infer(stored.text)

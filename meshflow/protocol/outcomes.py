@@ -131,6 +131,8 @@ class Topic(Enum):
     REPLAYED_FILES = "replayed_files"
     KEPT_AFTER_HANDLER = "kept_after_handler"
     UNFINISHED_CLEANUP = "unfinished_cleanup"
+    LOST_INSTRUMENT = "lost_instrument"
+    NO_CLEANUP = "no_cleanup"
     REPEATED = "repeated"
     OVERRIDDEN = "overridden"
     TWICE = "twice"

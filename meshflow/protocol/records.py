@@ -9,7 +9,7 @@ may be slightly older. Log entries are appended in batches, one batch per `(run,
 from enum import Enum
 
 from meshflow.ids import NO_NODE, NodeId, RunId
-from meshflow.protocol.call_facts import CallFacts
+from meshflow.protocol.call_facts import CallFacts, ResourceHold
 from meshflow.protocol.inbox import SentValue, ValueWait
 from meshflow.protocol.outcomes import Note, OutcomeFacts, RecordedFacts
 from meshflow.protocol.structs import Struct, field, untag
@@ -405,6 +405,7 @@ class Noted(Struct, tag=67):
     ending: OutcomeFacts | None = None
     is_afresh: bool = False
     timeout_at: float | None = None
+    hold: ResourceHold | None = None
 
 
 SingleEntry = (

@@ -149,3 +149,5 @@ class CallEnds(Struct, tag=198):
     keeps_facts: bool = False
     """Whether the owner knows `CallFacts` and the requests after `CancelCall`, unlike one of version 0.4.0."""
     past: tuple[PastCall, ...] = ()
+    salt: str | None = None
+    """With the first ends: a part of the keys of the calls. None: the owner is of version 0.4.0."""

@@ -28,6 +28,7 @@ from meshflow.moved import former_names
 from meshflow.protocol.graph import DagSpec, Edge, WorkflowSpec
 from meshflow.protocol.noted_adapter import (
     CallChange,
+    ResourcesHeld,
     TimeoutStarted,
     read_noted,
 )
@@ -376,7 +377,9 @@ class RunView:
                 return self._claim_dag(dag, self._node_name(node), at)
             case RunEnded():
                 return self._end_dag(dag, entry, at)
-            case Noted(text=text, task=index) if not isinstance(read_noted(entry), TimeoutStarted | CallChange):
+            case Noted(text=text, task=index) if not isinstance(
+                read_noted(entry), TimeoutStarted | ResourcesHeld | CallChange
+            ):
                 if index is None:
                     return [replace(_of_dag(JobNotedEvent, dag, at, self.run), reason=text)]
                 return [self._of_task(JobNotedEvent, dag, dag.tasks[index], at, reason=text)]

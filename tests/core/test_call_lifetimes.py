@@ -3,14 +3,16 @@
 import pytest
 
 from meshflow.core.owner.relay import Relay
+from meshflow.core.owner.task_states import QUEUED
 from meshflow.protocol import wire
 from meshflow.protocol.effects import Send
 from meshflow.protocol.inbox import SentValue, inbox_of
+from meshflow.protocol.job_adapter import read_needs
 from meshflow.protocol.keys import attempt_key
 from meshflow.protocol.messages import Signal
 from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import Batch, Noted, State, Stop, Value
-from meshflow.protocol.task_calls import AWAIT_CALLS, CALL, CallEnds, CallStarted, ReadEnds
+from meshflow.protocol.task_calls import AWAIT_CALLS, CALL, INSTRUMENTS, CallEnds, CallStarted, ReadEnds
 from tests.core.builders import ANN, RUN, attempt, finished
 from tests.core.test_task_calls import Calling, call
 
@@ -76,14 +78,13 @@ def test_a_stopping_run_lets_calls_finish_and_admits_only_cleanups():
     assert open_calls(run) == ["running", "finally"]
 
 
-@pytest.mark.parametrize("state", [State.FAILED, State.COMPLETED], ids=["starts again", "ends"])
 @pytest.mark.parametrize(("needs", "left"), [("stage=1", []), ("cpus=1", ["move"])])
-def test_no_call_outlives_the_attempt_that_holds_a_named_resource(state, needs, left):
+def test_no_call_outlives_the_task_that_holds_a_named_resource(needs, left):
     run = holding(needs)
     for caller in (CHILD, CHILD + 1):
         run.ask(caller, call("move", is_cleanup=True))
         run.start_all()
-    run.end(CHILD, state)
+    run.end(CHILD)
     assert open_calls(run, CHILD) == open_calls(run, CHILD + 1) == left
 
 
@@ -103,12 +104,50 @@ def test_a_failed_caller_repeats_only_failed_calls_without_at_most_once(state, a
     assert wire.decode(CallStarted, run.ask(ROOT, request)[0].result) == expected
 
 
-def test_a_holder_cannot_start_again_after_a_call_with_at_most_once():
+def first_request(run, token=""):
+    arguments = {"request": wire.encode(ReadEnds(0)), INSTRUMENTS: token}
+    run.owner.calls.signal(ANN, Signal(RUN, "key", CALL, arguments), CHILD)
+    return wire.decode(CallEnds, run.settle()[0].result)
+
+
+@pytest.mark.parametrize(("token", "is_refused"), [("first", False), ("other", True)])
+def test_a_holder_cannot_start_afresh_after_a_call_with_at_most_once(token, is_refused):
     run = holding("stage=1")
+    first_request(run, "first")
     run.ask(CHILD, call("expose", at_most_once=True))
     run.end(CHILD, State.FAILED)
     run.start_all("stage=1")
-    assert "at_most_once" in run.ask(CHILD, call("move"))[0].error
+    first_request(run, token)
+    assert ("at_most_once" in run.ask(CHILD, call("move"))[0].error) == is_refused
+
+
+@pytest.mark.parametrize("has_new_owner", [False, True])
+def test_calls_wait_for_the_next_attempt_of_their_holder_and_borrow_from_it(has_new_owner):
+    run = holding("stage=1")
+    run.ask(CHILD, call("series"))
+    run.start_all()
+    run.ask(CHILD + 1, call("move", needs="stage=1"))
+    run.ask(CHILD + 1, call("plain"))
+    run.end(CHILD, State.FAILED)
+    run.start_all("stage=1")
+    if has_new_owner:
+        run.take_over()
+    assert run.owner.scheduler.states.find(QUEUED) == []
+    first_request(run)
+    assert run.owner.scheduler.states.find(QUEUED) == [CHILD + 2, CHILD + 3]
+    assert run.fold.needs.own[CHILD + 2].borrowed == read_needs("stage=1").lent_by(RUN, CHILD, 2)
+
+
+@pytest.mark.parametrize(("token", "left"), [("", ["move"]), ("instrument", [])])
+def test_the_keys_of_a_holder_stay_those_of_version_0_4_0(token, left):
+    run = holding("stage=1")
+    run.ask(CHILD, call("move"))
+    run.end(CHILD, State.FAILED)
+    run.entries = [each for each in run.entries if not isinstance(each, Noted)]
+    run.take_over()
+    run.start_all("stage=1")
+    assert first_request(run, token).salt == f"Attempt(run={RUN!r}, task={CHILD}, attempt=1, epoch=1)"
+    assert open_calls(run, CHILD) == left
 
 
 def test_a_call_cannot_borrow_more_than_its_caller_holds():

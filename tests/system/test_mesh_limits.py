@@ -9,6 +9,7 @@ from itertools import accumulate
 import pytest
 
 from meshflow.errors import UsageError
+from meshflow.protocol.outcomes import Topic
 from meshflow.protocol.records import State
 from tests.system.real_mesh import DEFAULT_QUEUES, PATIENCE_S, eventually, finish, running
 
@@ -92,14 +93,17 @@ def parks(position):
 def asks(**options):
     return expose.options(**options)()
 
-@task
-def shoots():
-    return expose.options(at_most_once=True)()
+@task(needs=STAGE)
+def step(name):
+    print(name, file=open("steps", "a"), flush=True)
 
-@task(needs=STAGE, retries=1)
-def shoots_and_fails():
-    shoots().result()
-    raise OSError("no beam")
+@task(needs=STAGE)
+def scan():
+    for point in range(4):
+        while point == 2 and not os.path.exists("scan on"):
+            open("halfway", "w").close()
+            time.sleep(0.02)
+        step(point).result()
 
 @workflow
 def main(case: str, position: int = 0):
@@ -107,13 +111,12 @@ def main(case: str, position: int = 0):
         "measure": lambda: measure(position),
         "after a plain use": lambda: measure(expose(move(position))),
         "plain": lambda: [expose() for _ in range(6)],
-        "restarted": lambda: interrupted.options(retries=1)(position),
         "retried": lambda: interrupted(position),
         "patient": lambda: patient(position),
         "parks": lambda: parks(position),
         "more": lambda: asks(needs={"stage": 2}),
         "elsewhere": lambda: asks(queue="other"),
-        "once": shoots_and_fails,
+        "scan": scan,
     }[case]()
 """
 
@@ -230,8 +233,25 @@ def test_no_idle_process_keeps_the_connection(stage):
     assert stage.submit("plain").result(timeout=PATIENCE_S) == [4] * 6
 
 
-def test_a_holder_that_starts_again_repeats_its_calls(stage):
-    assert stage.submit("restarted", 5).result(timeout=PATIENCE_S) == 5
+@pytest.mark.parametrize(("is_used", "steps"), [(False, "0123"), (True, "010123")])
+def test_a_holder_whose_node_is_killed_repeats_calls_only_after_another_run(lab, stage, is_used, steps):
+    run = stage.submit("scan")
+    eventually((lab.work / "halfway").exists, "two steps")
+    lab.kill("b")
+    lab.await_nodes(2)
+    lab.write("scan on", "")
+    if is_used:
+        assert lab.cli("run", "stage.py", "case=plain", "--offers", "stage=1").returncode == 0
+    lab.start("b", DEFAULT_QUEUES, 2, "--offers", "stage=1")
+    lab.await_ready("b")
+    assert finish(run) is State.COMPLETED
+    assert (lab.work / "steps").read_text().split() == [*steps]
+    assert (Topic.LOST_INSTRUMENT in [note.topic for note in run.view().outcome.notes]) == is_used
+    for name in ("halfway", "scan on", "steps"):
+        (lab.work / name).unlink()
+
+
+def test_a_retry_repeats_the_calls_of_the_holder_of_an_instrument(stage):
     assert finish(failed := stage.submit("retried", 6)) is State.FAILED
     assert failed.retry().result(timeout=PATIENCE_S) == 6
 
@@ -240,9 +260,7 @@ def test_a_failed_holder_keeps_the_instrument_for_its_cleanup(stage):
     assert (finish(stage.submit("parks", 7)), stage.position) == (State.FAILED, 7)
 
 
-@pytest.mark.parametrize(
-    ("case", "message"), [("more", "holds only stage=1"), ("elsewhere", "cannot run there"), ("once", "at_most_once")]
-)
+@pytest.mark.parametrize(("case", "message"), [("more", "holds only stage=1"), ("elsewhere", "cannot run there")])
 def test_a_call_that_must_not_or_cannot_borrow_is_refused(stage, case, message):
     assert finish(run := stage.submit(case)) is State.FAILED
     assert message in run.reason

@@ -62,7 +62,7 @@ class RecordedOwner:
             case StartCall() as start:
                 return wire.encode(CallStarted(self._start(start)))
             case ReadEnds(start=position):
-                return wire.encode(CallEnds(tuple(self._ends[position:]), earlier="order"))
+                return wire.encode(CallEnds(tuple(self._ends[position:]), earlier="order", salt=""))
         return wire.encode(CallEnds(()))
 
     def _start(self, request: StartCall) -> str:

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 from meshflow.core.owner.loans import Loans
 from meshflow.core.owner.owner_settings import OwnerSettings
 from meshflow.core.run.dagrun import DagRun
+from meshflow.core.run.holders import may_have_instrument
 from meshflow.core.run.task_calls import Caller
 from meshflow.errors import PeerError, UsageError
 from meshflow.protocol import wire
@@ -41,7 +42,7 @@ class CallAdmission:
         if not self._is_wanted(request, task, caller, is_cleanup=is_cleanup):
             return None
         lent = self._loans.lent_by(task)
-        for problem in (*self._problems(task, own), *self._loans.problems(task, own, caller, lent)):
+        for problem in (*self._problems(task, own), *self._loans.problems(task, own, lent)):
             raise UsageError(f"task {spec.result!r} cannot be called: {problem}")
         if 0 < request.position <= caller.unrepeatable[spec.result]:
             raise UsageError(
@@ -51,7 +52,8 @@ class CallAdmission:
         arguments = {name: caller.by_key[key].result for name, key in request.arguments.items()}
         names = tuple([self._unique_name(each.name) for each in own])
         definition = request.spec, request.payloads, arguments, names
-        kept_wait = None if lent or fold.calls.root_of(task) in fold.calls.renewed else request.kept_wait
+        has_instrument = bool(lent) and may_have_instrument(fold.calls, task)
+        kept_wait = None if has_instrument or fold.calls.root_of(task) in fold.calls.renewed else request.kept_wait
         return TaskCalled(
             task,
             request.key,

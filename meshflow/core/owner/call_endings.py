@@ -77,9 +77,10 @@ class CallEndings:
             if task in fold.calls.with_handlers:
                 self.end_caller(task, outcome)
             else:
-                self._end_at_once(task, outcome)
+                self.end_at_once(task, outcome)
 
-    def _end_at_once(self, task: int, outcome: Outcome) -> None:
+    def end_at_once(self, task: int, outcome: Outcome) -> None:
+        """End a called task without its clean-up."""
         if self._fold.states[task].is_final:
             return
         active = self._scheduler.active
@@ -102,4 +103,4 @@ class CallEndings:
         for task in sorted({*calls.with_handlers, *calls.cleanups}, reverse=True):
             note = Note(Topic.UNFINISHED_CLEANUP, repr(self._fold.tasks.names[task]))
             why = f"cancelled, because the clean-up took more than {CANCEL_PATIENCE_S:g} s"
-            self._end_at_once(task, Outcome(Cause.ABANDONED, why, notes=(note,)))
+            self.end_at_once(task, Outcome(Cause.ABANDONED, why, notes=(note,)))

@@ -4,7 +4,6 @@ Invariants:
 1. A caller learns of a call, and of its end, only after the log contains it. So a repeated caller sees the same ends in
    the same order.
 2. Only the current attempt of a task is heard.
-3. When an attempt with named resources has ended, all calls below it are cancelled, because others may get these.
 """
 
 from typing import NamedTuple, assert_never, cast
@@ -31,13 +30,13 @@ from meshflow.protocol.noted_adapter import (
     AwaitCancelled,
     CallDropped,
     CallFound,
-    CallsVoided,
     as_noted,
 )
 from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.structs import replace
 from meshflow.protocol.task_calls import (
     AWAIT_CALLS,
+    INSTRUMENTS,
     CallEnd,
     CallEnds,
     CallRequest,
@@ -76,7 +75,7 @@ class CallHandler:
         """For each caller, the last restart after which it has made a call that no earlier attempt had made."""
         self._scheduler, self._attempts, self._fold = scheduler, attempts, scheduler.fold
         self.endings = CallEndings(scheduler, attempts)
-        self._loans = Loans(scheduler.log.run, scheduler.fold, dispatcher)
+        self._loans = Loans(scheduler, attempts, self.endings, dispatcher)
         self._admission = CallAdmission(scheduler.fold, self._loans, settings)
 
     def signal(self, sender: NodeId, signal: Signal, task: int) -> None:
@@ -85,6 +84,9 @@ class CallHandler:
             if not isinstance(encoded := signal.arguments.get("request"), bytes):
                 raise PeerError(f"the signal {signal.action!r} has no request")
             request = cast(CallRequest, wire.decode(CallRequest, encoded))
+            may_hold = self._fold.tasks.shapes[task].needs or task in self._fold.needs.own
+            if may_hold and not self._loans.begin_hold(task, str(signal.arguments.get(INSTRUMENTS, ""))):
+                return
             caller = self._fold.calls.callers.get(task) or Caller()
             if caller.restarts and (signal.action == AWAIT_CALLS or isinstance(request, StartCall)):
                 self.endings.caught_up[task] = self._fold.attempts[task]
@@ -109,9 +111,8 @@ class CallHandler:
                 if caller.restarts:
                     self._update_orphans(request, task, caller)
                 return CallStarted(self._start(request, task, caller), has_ended, caller.ending is not None)
-            case ReadEnds(start=0) if CALLS in self._fold.spec.reusing:
-                earlier = order_key(dag_run_name(self._scheduler.log.run), self._fold.path_of(task))
-                return replace(self._ends(caller, 0), earlier=earlier)
+            case ReadEnds(start=0):
+                return replace(self._ends(caller, 0), earlier=self._order_key(task), salt=self._loans.salt(task))
             case ReadEnds(start=start):
                 return self._ends(caller, start)
             case ReadValues(key=key, start=start):
@@ -149,9 +150,10 @@ class CallHandler:
         """Let a task that has made calls clean up, and then end with this outcome."""
         self.endings.end_caller(task, outcome)
 
-    def start_afresh(self, task: int) -> None:
-        """Let a restarted caller make all its calls again. It must not have read their ends yet."""
-        self._scheduler.record(as_noted(CallsVoided(task)))
+    def _order_key(self, task: int) -> str:
+        if CALLS not in self._fold.spec.reusing:
+            return ""
+        return order_key(dag_run_name(self._scheduler.log.run), self._fold.path_of(task))
 
     def _answer(self, sender: NodeId, key: str, result: CallStarted | CallEnds) -> None:
         self._scheduler.log.add(then=[Send(sender, SignalAnswer(key, wire.encode(result, is_sound=True)))])
@@ -204,10 +206,8 @@ class CallHandler:
             if self._scheduler.suspended_callers:
                 self._scheduler.suspended_callers.note_change(task)
             caller, waiter = fold.calls.callers[task], self.waiters.pop(task, None)
-            for call in self._loans.unprotected_calls(task, caller):
-                self.endings.cancel(
-                    call, f"cancelled, because its caller {fold.tasks.names[task]!r} has lost its resources"
-                )
+            if task in fold.calls.holds:
+                self._loans.update(task)
             self.endings.update(task, caller)
             if waiter is not None and not fold.states[task].is_final:
                 self._answer(waiter.sender, waiter.key, self._ends(caller, waiter.start))

@@ -1,4 +1,5 @@
-"""Holds back the ready tasks of a dag run that `concurrency` or `rate` do not allow yet.
+"""Holds back the ready tasks of a dag run that `concurrency` or `rate` do not allow yet, or whose caller has lost its
+named resources (`loans.py`).
 
 A job may wait for long before its code runs, so the rate is not counted when it is sent (`core/limits/gate.py`).
 
@@ -15,9 +16,10 @@ from collections.abc import Sequence
 
 from meshflow.core.limits.gate import Gate
 from meshflow.core.run.dagrun import DagRun
+from meshflow.core.run.holders import absent_holder, holds
 from meshflow.core.run.packs import expand_packs
 from meshflow.protocol.limits import Limit, limit_of
-from meshflow.protocol.records import Entry, State, TaskEnded, TaskStarted, ValuesLost
+from meshflow.protocol.records import Entry, Noted, State, TaskEnded, TaskStarted, ValuesLost
 
 _ADOPTED_SETTLE_S = 2.0
 
@@ -43,6 +45,10 @@ class Limits:
         self._gates: dict[str, _Gate] = {}
         self._taken_over_at = -math.inf
         self._adopted: list[int] = []
+        self._without_holder: dict[int, dict[int, None]] = {}
+        """By holder, the tasks below it that wait until it holds again."""
+        self._returned: list[int] = []
+        """The holders among these that hold again."""
 
     def _gate(self, task: int) -> _Gate | None:
         """None: no limit holds for the task."""
@@ -63,19 +69,30 @@ class Limits:
         """Those of these ready tasks that must wait for `release`. The others may be queued."""
         held: dict[int, None] = {}
         for task in tasks:
-            if (gate := self._gate(task)) is not None and task not in gate.holders:
+            gate = self._gate(task)
+            holder = absent_holder(self._fold, task) if self._fold.calls.holds else None
+            if holder is not None:
+                held[task] = None
+                self._without_holder.setdefault(holder, {})[task] = None
+                if gate is not None:
+                    gate.end(task)
+            elif gate is not None and task not in gate.holders:
                 held[task] = gate.waiting[task] = None
         return held
 
     def is_holding(self, task: int) -> bool:
         """Whether a task waits for `release`."""
+        if any(task in tasks for tasks in self._without_holder.values()):
+            return True
         return (gate := self._gate(task)) is not None and task in gate.waiting
 
     def release(self, now: float) -> list[int]:
         """The waiting tasks for which there is room now."""
         while self._adopted:
             self.begin(self._adopted.pop(), now + _ADOPTED_SETTLE_S)
-        tasks = []
+        tasks: list[int] = []
+        while self._returned:
+            tasks += self._without_holder.pop(self._returned.pop(), ())
         for gate in self._gates.values():
             gate.advance(now)
             while gate.waiting and gate.room_at() <= now:
@@ -94,6 +111,12 @@ class Limits:
     def note(self, *entries: Entry) -> None:
         """The fold has applied these entries."""
         for each in expand_packs(entries):
+            if (
+                isinstance(each, TaskStarted | Noted)
+                and each.task in self._without_holder
+                and holds(self._fold, each.task)
+            ):
+                self._returned.append(each.task)
             if isinstance(each, TaskStarted):
                 self._note_started(each.task)
             elif isinstance(each, TaskEnded) and (gate := self._gate(each.task)):
@@ -118,4 +141,6 @@ class Limits:
 
     def deadline(self) -> float:
         """When `release` is next due."""
+        if self._returned:
+            return -math.inf
         return min((gate.room_at() for gate in self._gates.values() if gate.waiting), default=math.inf)

@@ -61,6 +61,8 @@ class SuspendedCallers:
         suspension = self._fold.history.suspensions.get(task)
         if suspension is None or suspension.attempt != self._fold.attempts[task] or must_end(self._fold, task):
             return False
+        if task in self._fold.calls.holds:  # Its calls wait until it has its resources again.
+            return False
         caller = self._fold.calls.callers[task]
         if suspension.keys:
             return all(key in caller.open for key in suspension.keys)

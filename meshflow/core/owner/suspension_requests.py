@@ -1,11 +1,11 @@
 """The owner's answer to a caller that is ready to suspend (`docs/internals/suspension.md`)."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 
 from meshflow.core.owner.dagowner import DagOwner
 from meshflow.core.owner.suspended_callers import must_end
 from meshflow.core.owner.task_states import AWAITING, ENDED, PAUSED, RUNNING, SUSPENDED, UPSTREAM
-from meshflow.core.run.dagrun import DagRun
+from meshflow.core.run.holders import tasks_below
 from meshflow.errors import PeerError
 from meshflow.protocol import wire
 from meshflow.protocol.member import Member
@@ -47,7 +47,8 @@ def _may_suspend(dag: DagOwner, task: int, suspension: Suspension) -> bool:
 def _has_work_in_progress(dag: DagOwner, holder: int, members: Iterable[Member]) -> bool:
     """Whether a task below a holder of named resources runs, or can run. Borrowers can run on a draining node."""
     fold = dag.fold
-    for task in _tasks_below(fold, holder):
+    has_other_node = not all(member.is_draining for member in members)
+    for task in tasks_below(fold, holder):
         state = dag.scheduler.states.codes[task]
         if state in _IDLE:
             continue
@@ -58,13 +59,3 @@ def _has_work_in_progress(dag: DagOwner, holder: int, members: Iterable[Member])
         ):
             return True
     return False
-
-
-def _tasks_below(fold: DagRun, top: int) -> Iterator[int]:
-    """The tasks of the open calls of a caller, and of the callers among them."""
-    callers = [top]
-    for caller in callers:
-        for call in fold.calls.callers[caller].open.values():
-            tasks = [each for own in call.tasks for each in (own, *fold.instances(own))]
-            callers += filter(fold.calls.callers.__contains__, tasks)
-            yield from tasks

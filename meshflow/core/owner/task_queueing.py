@@ -56,7 +56,7 @@ class TaskQueueing:
         signature = self._placement.signature if self._placement.differs_by_task else fold.tasks.shapes.__getitem__
         positions: dict[_Position, list[int]] = {}
         has_homes = self._blobs.has_homes or (self._placement.folders and self._placement.folders.is_served)
-        for group in packs(tasks, self._position if has_homes else signature, len(tasks)):
+        for group in packs(tasks, self._position if has_homes or fold.calls.holds else signature, len(tasks)):
             positions.setdefault(self._position(group[0]), []).extend(group)
         for position, group in positions.items():
             may_plan = self._dispatcher.has_hosts and fold.spec.edges and not position.home_bytes
@@ -83,6 +83,7 @@ class TaskQueueing:
         spec = self._fold.tasks.shapes[task]
         # Until a map is split, its large inputs pile up, and its instances cannot be chained.
         is_urgent = bool(spec.follows and self._fold.held) or self._placement.probes.is_due(task)
+        is_urgent |= task in self._fold.calls.holds  # Another user of its instrument would make it repeat its calls.
         priority = self._fold.spec.priority + spec.priority + is_urgent
         home = self._blobs.home(task, len(self._dispatcher.match(requirements(spec.queue)).nodes))
         if (folders := self._placement.folders) and (spec.files or folders.is_loader) and folders.is_served:

@@ -1,5 +1,6 @@
 """Translates between the names of a dag run and the local names of a call, in jobs and in their reports."""
 
+from meshflow.core.run.holders import may_have_instrument
 from meshflow.core.run.task_calls import TaskCalls, translate
 from meshflow.core.run.task_graph import TaskGraph
 from meshflow.ids import dag_run_name
@@ -19,7 +20,9 @@ def called_job(job: SingleJob, graph: TaskGraph) -> SingleJob:
     task = job.attempt.task
     local_names, path = graph.calls.of_task[task].local_names, graph.path_of(task)
     code = graph.tasks.shapes[task].fingerprint.partition(OF_LISTS)[0]
-    code += write_loans(graph.calls.of_task[task].lent)  # The state of an instrument does not outlast its holder.
+    call = graph.calls.of_task[task]
+    if call.lent and may_have_instrument(graph.calls, call.caller):
+        code += write_loans(call.lent)  # The state of an instrument does not outlast its run.
     offer = offer_key(dag_run_name(job.attempt.run), path) if CALLS in graph.spec.reusing else ""
     called = CalledAs(translate(job.name, local_names), path, code, offer, graph.calls.depth_of(task))
     inputs = [

@@ -43,6 +43,7 @@ from meshflow.core.run.attempt_history import AttemptHistory
 from meshflow.core.run.cleanups import Cleanups
 from meshflow.core.run.counts import Counts
 from meshflow.core.run.failures import Failures
+from meshflow.core.run.holders import infer_hold, note_hold
 from meshflow.core.run.needs import RunNeeds
 from meshflow.core.run.notes import WORDINGS, merged
 from meshflow.core.run.outcome import caused_by_task, is_more_severe, not_started, run_ended
@@ -62,6 +63,7 @@ from meshflow.protocol.noted_adapter import (
     CallerSuspended,
     CallFound,
     CallsVoided,
+    ResourcesHeld,
     TimeoutStarted,
     WaitChanged,
     read_noted,
@@ -352,6 +354,8 @@ class DagRun(TaskGraph):
                         self.value_waits[task] = wait
                     case TimeoutStarted(task=task, timeout_at=timeout_at):
                         self.history.start_timeout(task, timeout_at)
+                    case ResourcesHeld(task=task, hold=hold):
+                        note_hold(self, task, hold)
                     case CallerSuspended(task=task, suspension=suspension):
                         self.history.suspensions[task] = suspension
                     case CallFound() | CallDropped() | AwaitCancelled() | CallerEnding() | CallsVoided() as change:
@@ -367,6 +371,8 @@ class DagRun(TaskGraph):
     def _add_call(self, entry: TaskCalled) -> Step:
         dag = self._append_call(entry, self.attempts[entry.caller])
         tasks = list(dag.tasks)
+        if entry.lent:
+            infer_hold(self, entry.caller)
         if entry.kept_wait is not None:
             self.value_waits[dag.result] = entry.kept_wait
         self._is_tolerant = True

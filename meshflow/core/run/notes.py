@@ -46,6 +46,14 @@ WORDINGS = {
         "if that has undone them, run the workflow anew",
     ),
     Topic.UNFINISHED_CLEANUP: Wording("the cancelled run has not waited for the clean-up of ", "finish it by hand"),
+    Topic.LOST_INSTRUMENT: Wording(
+        "interrupted tasks have made all their calls again, because another run may have used their instruments: ",
+        "to fail instead, give one of the calls at_most_once=True",
+    ),
+    Topic.NO_CLEANUP: Wording(
+        "interrupted tasks may not have cleaned up, because another run may have used their instruments: ",
+        "check what they have left behind",
+    ),
     Topic.EXCLUDED: Wording(
         "tasks have run although an Action has excluded them: ",
         "any other parent or instance allows a task, so to choose a branch, call the tasks in a task with `if`",

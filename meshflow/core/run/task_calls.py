@@ -19,7 +19,7 @@ from typing import assert_never
 from meshflow.core.run.call_paths import call_path
 from meshflow.core.run.needs import RunNeeds
 from meshflow.protocol import wire
-from meshflow.protocol.call_facts import CallFacts
+from meshflow.protocol.call_facts import CallFacts, ResourceHold
 from meshflow.protocol.graph import DagSpec, Edge, TaskSpec
 from meshflow.protocol.job_adapter import read_loans
 from meshflow.protocol.needs import Loan
@@ -139,8 +139,6 @@ class Caller(Struct, frozen=False):
     lost_attempt: int | None = None
     """The attempt whose loss has caused the last restart; None: there was another cause."""
     superseded_keys: dict[str, None] = field(default_factory=dict)
-    unrepeatable_lent: tuple[Loan, ...] = ()
-    """`Call.lent` of a call with `at_most_once`, or with such a call below it."""
     made: list[Call] = field(default_factory=list)
     """Its calls that are not void, in the order of their starts."""
     turn: int = 0
@@ -179,6 +177,8 @@ class TaskCalls:
         self.callers: dict[int, Caller] = {}
         self.of_task: dict[int, Call] = {}
         """The call of each called task, and of each instance of such a task."""
+        self.holds: dict[int, ResourceHold] = {}
+        """The last one of each caller with named resources (`holders.py`)."""
         self.specs: dict[int, TaskSpec] = {}
         self.values: dict[int, Value] = {}
         """The results of the calls, by their tasks and instances."""
@@ -237,10 +237,6 @@ class TaskCalls:
                 outer.is_repeatable = False
                 self.callers[outer.caller].is_repeatable = False
             caller.unrepeatable[dag.local_names[dag.tasks[dag.result].name]] += 1
-            above: Call | None = call
-            while above is not None and above.lent:
-                self.callers[above.caller].unrepeatable_lent = above.lent
-                above = self.of_task.get(above.caller)
         self.of_task.update(dict.fromkeys(call.tasks, call))
         self.specs.update(dag.tasks)
         for task, spec in dag.tasks.items() if call.lent else ():

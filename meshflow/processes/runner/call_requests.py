@@ -29,8 +29,7 @@ class Identity(NamedTuple):
 
 
 class CallRequests:
-    """For an attempt at a task of `bundle`. If the task has named resources, `salt` is unique to the attempt: others
-    may have used an instrument since the last attempt, so the calls of that attempt must not be found."""
+    """For an attempt at a task of `bundle`. `salt` is as in `CallEnds`."""
 
     def __init__(self, bundle: Bundle, settings: CallSettings, salt: str = "") -> None:
         self._bundle, self._settings, self._salt = bundle, settings, salt

@@ -26,6 +26,7 @@ class EndedCalls:
 
     def __init__(self, read: Callable[[str, ReadEnds], CallEnds], read_blob: Callable[[str], object]) -> None:
         answer = read(CALL, ReadEnds(0))
+        self.salt = answer.salt
         stored = read_blob(answer.earlier) if answer.earlier else None
         self._earlier = EarlierOrder(wire.decode(EarlierCalls, stored) if isinstance(stored, bytes) else EarlierCalls())
         self.by_key: dict[str, CallEnd] = {}

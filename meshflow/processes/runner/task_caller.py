@@ -112,7 +112,6 @@ class TaskCaller:
         self._may_suspend = attempt.may_suspend
         self._settings = CallSettings(task, job, bundle)
         self._scope = Scope(load_defaults(attempt.call_defaults), self._settings.project, job.queue)
-        self._requests = CallRequests(bundle, self._settings, repr(job.attempt) if job.needs.declared.named else "")
         self._is_ending = False
         self._termination = CallerTermination(client.ask_owner)
         self._replay: Replay | None = None
@@ -121,6 +120,10 @@ class TaskCaller:
             self._read_ends,
             lambda key: client.ask(GetBlob(workflow_of(job.attempt.run), key)),
         )
+        salt = self._ends.salt
+        if salt is None:  # This owner cannot tell whether others have used an instrument since the last attempt.
+            salt = repr(job.attempt) if job.needs.declared.named else ""
+        self._requests = CallRequests(bundle, self._settings, salt)
         self._lock = threading.RLock()
         self._generator_uses = random_streams.UseCounter()
         self._unread: dict[str, None] = {}
