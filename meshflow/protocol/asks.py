@@ -156,6 +156,10 @@ class ReportScan(Purpose):
     epoch: int
 
 
+class BlockedScan(Purpose):
+    """Stores the blocked tasks of this owner, and reads those of all owners."""
+
+
 class PendingAsks:
     """Creates tokens, and remembers the purpose of each."""
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
 from meshflow.ids import NodeId, RunId, short_digest
 from meshflow.protocol.limits import Limit, limit_of
-from meshflow.protocol.permits import LEDGER, CommandReport, Ledger
+from meshflow.protocol.permits import LEDGER, BlockedTask, CommandReport, Ledger
 from meshflow.protocol.records import RunRecord, Schedule, State
 from meshflow.protocol.requests import CreateRun, ListRuns, LoadRun, RemoveRun, UpdateRun
 from meshflow.protocol.structs import msgspec, replace
@@ -221,7 +221,7 @@ def write_ledger(epoch: int, ledger: Ledger) -> UpdateRun:
     return UpdateRun(LEDGER, epoch, reason=msgspec.json.encode(ledger).decode())
 
 
-def of_nodes(parent: str, kind: type[T]) -> Kind[T]:
+def _of_nodes(parent: str, kind: type[T]) -> Kind[T]:
     """A kind for `core/limits/node_entries.py`."""
     return Kind(
         RunId(parent),
@@ -231,7 +231,8 @@ def of_nodes(parent: str, kind: type[T]) -> Kind[T]:
     )
 
 
-COMMAND_REPORTS = of_nodes("permits", CommandReport)
+COMMAND_REPORTS = _of_nodes("permits", CommandReport)
+BLOCKED_TASKS = _of_nodes("blocked", tuple[BlockedTask, ...])
 
 
 # --- schedules and watches ---

@@ -76,6 +76,8 @@ class Cause(Enum):
     """A task with `resumes` was preempted, and can continue from its checkpoint."""
     ABANDONED = "abandoned"
     """The caller of the task has cancelled its call, or has ended."""
+    DEADLOCK = "deadlock"
+    """The task and others have waited for limits or instruments that they held themselves."""
 
     # A run has ended.
     TASK_FAILED = "task_failed"
@@ -133,6 +135,7 @@ class Topic(Enum):
     UNFINISHED_CLEANUP = "unfinished_cleanup"
     LOST_INSTRUMENT = "lost_instrument"
     NO_CLEANUP = "no_cleanup"
+    BLOCKED_CLEANUP = "blocked_cleanup"
     REPEATED = "repeated"
     OVERRIDDEN = "overridden"
     TWICE = "twice"

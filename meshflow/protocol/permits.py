@@ -1,5 +1,7 @@
 """The messages and the stored state of the limits of the mesh (`docs/internals/limits.md`)."""
 
+from typing import NamedTuple
+
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.member import Member
 from meshflow.protocol.structs import Struct
@@ -82,3 +84,39 @@ class CommandReport(Struct, tag=187):
     def member(self, node: NodeId) -> Member:
         """The node as the counter knows it."""
         return Member(node, "", name=f"meshflow run (process {self.pid})", host=self.host)
+
+
+# --- what owners store to find deadlocks ---
+
+
+class Resource(NamedTuple):
+    """Something that is counted."""
+
+    title: str
+    scope: str = ""
+    """The host, dag run or lender that has the resource; empty: the mesh."""
+
+
+class Use(NamedTuple):
+    """The task with this name holds or needs an amount of a resource."""
+
+    task: str
+    resource: Resource
+    amount: int
+    capacity: int
+
+
+class BlockedTask(Struct, tag=189):
+    """A task of a dag that, with all tasks below it, does nothing until one of them gets resources."""
+
+    run: RunId
+    task: int
+    progress: int
+    """Changes with each attempt and each call of these tasks."""
+    held: tuple[Use, ...]
+    options: tuple[tuple[Use, ...], ...]
+    """It goes on when all of any option is free."""
+    is_caller: bool = True
+    is_ending: bool = False
+    created_at: float = 0.0
+    """That of its dag run."""

@@ -60,6 +60,8 @@ class ReadEnds(Struct, tag=193):
     start: int
     awaited: tuple[str, ...] = ()
     """The caller can only go on when one of these calls has ended. Empty: this is unknown."""
+    is_blocked: bool = False
+    """Whether the caller has been asked, and will do nothing until a call ends."""
 
 
 class ReadValues(Struct, tag=194):
@@ -151,3 +153,5 @@ class CallEnds(Struct, tag=198):
     past: tuple[PastCall, ...] = ()
     salt: str | None = None
     """With the first ends: a part of the keys of the calls. None: the owner is of version 0.4.0."""
+    asks_if_blocked: bool = False
+    """Whether the caller should repeat its request with `is_blocked`, because the owner suspects a deadlock."""

@@ -13,7 +13,7 @@ from meshflow.protocol.messages import Signal
 from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import Batch, Noted, State, Stop, Value
 from meshflow.protocol.task_calls import AWAIT_CALLS, CALL, INSTRUMENTS, CallEnds, CallStarted, ReadEnds
-from tests.core.builders import ANN, RUN, attempt, finished
+from tests.core.builders import ANN, RUN, attempt, finished, member
 from tests.core.test_task_calls import Calling, call
 
 ROOT = 0
@@ -124,6 +124,7 @@ def test_a_holder_cannot_start_afresh_after_a_call_with_at_most_once(token, is_r
 @pytest.mark.parametrize("has_new_owner", [False, True])
 def test_calls_wait_for_the_next_attempt_of_their_holder_and_borrow_from_it(has_new_owner):
     run = holding("stage=1")
+    run.driven.dispatcher.set_members([member(ANN, resources="cpus=2 stage=1")])
     run.ask(CHILD, call("series"))
     run.start_all()
     run.ask(CHILD + 1, call("move", needs="stage=1"))

@@ -168,6 +168,11 @@ class MemoryMesh(OfflineMesh):
         self._do(core, core.start(seeds, self._now))
         return me.id
 
+    def equip(self, node, capacity, instruments):
+        core = self.cores[node]
+        core.bookings.instruments = instruments
+        self._do(core, core.set_capacity(capacity, self._now))
+
     def kill(self, node):
         del self.cores[node]
         for process in self._processes_of(node):

@@ -6,6 +6,7 @@ Invariants:
 2. Only the current attempt of a task is heard.
 """
 
+from collections.abc import Sequence
 from typing import NamedTuple, assert_never, cast
 
 from meshflow.core.dispatch.dispatch import Dispatcher
@@ -61,6 +62,7 @@ class _Waiter(NamedTuple):
     key: str
     start: int
     awaited: tuple[str, ...]
+    is_blocked: bool
 
 
 class CallHandler:
@@ -91,7 +93,7 @@ class CallHandler:
             if caller.restarts and (signal.action == AWAIT_CALLS or isinstance(request, StartCall)):
                 self.endings.caught_up[task] = self._fold.attempts[task]
             if signal.action == AWAIT_CALLS and isinstance(request, ReadEnds) and request.start >= len(caller.ended):
-                self.waiters[task] = _Waiter(sender, signal.key, request.start, request.awaited)
+                self.waiters[task] = _Waiter(sender, signal.key, request.start, request.awaited, request.is_blocked)
             else:
                 self._answer(sender, signal.key, self._perform(request, task, caller))
         except MeshflowError as refusal:
@@ -149,6 +151,15 @@ class CallHandler:
     def end_caller(self, task: int, outcome: Outcome) -> None:
         """Let a task that has made calls clean up, and then end with this outcome."""
         self.endings.end_caller(task, outcome)
+
+    def confirm_blocked(self, tasks: Sequence[int]) -> bool:
+        """Whether all these waiting callers have said that they do nothing else. The others are asked."""
+        unsure = [task for task in tasks if not self.waiters[task].is_blocked]
+        for task in unsure:
+            waiter = self.waiters.pop(task)
+            answer = self._ends(self._fold.calls.callers.get(task) or Caller(), waiter.start)
+            self._answer(waiter.sender, waiter.key, replace(answer, asks_if_blocked=not answer.ends))
+        return not unsure
 
     def _order_key(self, task: int) -> str:
         if CALLS not in self._fold.spec.reusing:

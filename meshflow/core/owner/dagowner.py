@@ -15,6 +15,7 @@ dag_writer.py       when the log is written
 import math
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING
 
 from meshflow.core.dispatch.constraints import requirements
 from meshflow.core.dispatch.dispatch import Dispatcher
@@ -22,7 +23,6 @@ from meshflow.core.dispatch.host_faults import Blames
 from meshflow.core.owner.active_attempts import ActiveAttempts
 from meshflow.core.owner.attempts import Attempts
 from meshflow.core.owner.blob_tracker import BlobTracker
-from meshflow.core.owner.call_handler import CallHandler
 from meshflow.core.owner.dag_writer import DagWriter
 from meshflow.core.owner.jobs import JobFactory
 from meshflow.core.owner.liveness import Liveness
@@ -54,6 +54,9 @@ from meshflow.protocol.outcome_adapter import read_stop, with_outcome
 from meshflow.protocol.outcomes import Note, Outcome, Topic, timed_out
 from meshflow.protocol.records import RunRecord, State, Stop, StopAsked
 
+if TYPE_CHECKING:
+    from meshflow.core.owner.call_handler import CallHandler
+
 _TIMEOUT_LAG_S = 1.0
 """Without a restart, the caller's node should be first, because only the node can say where the task was."""
 
@@ -77,6 +80,7 @@ class DagOwner:
         blames: Blames | None = None,
     ) -> None:
         self.run, self.parent, self.fold, self.log = record.run, workflow_of(record.run), fold, log
+        self.created_at = record.created_at
         self._payloads = definition.payloads
         self._calls: CallHandler | None = None
         self._record, self._dispatcher, self._settings = record, dispatcher, settings
@@ -99,9 +103,12 @@ class DagOwner:
         self.writer = DagWriter(record, scheduler, dispatcher, receipts, blobs, ranking, names, settings)
 
     @property
-    def calls(self) -> CallHandler:
+    def calls(self) -> "CallHandler":
         """It is made when a task calls a task."""
-        self._calls = self._calls or CallHandler(self.scheduler, self._attempts, self._dispatcher, self._settings)
+        if self._calls is None:
+            from meshflow.core.owner.call_handler import CallHandler
+
+            self._calls = CallHandler(self.scheduler, self._attempts, self._dispatcher, self._settings)
         return self._calls
 
     @property

@@ -41,6 +41,7 @@ class Limits:
     """The limits of one dag run."""
 
     def __init__(self, fold: DagRun) -> None:
+        self.has_concurrency = False
         self._fold = fold
         self._gates: dict[str, _Gate] = {}
         self._taken_over_at = -math.inf
@@ -50,11 +51,17 @@ class Limits:
         self._returned: list[int] = []
         """The holders among these that hold again."""
 
+    @property
+    def holders(self) -> dict[int, None]:
+        """The tasks that have a place of a `concurrency`."""
+        return {task: None for gate in self._gates.values() if gate.limit.concurrency for task in gate.holders}
+
     def _gate(self, task: int) -> _Gate | None:
         """None: no limit holds for the task."""
         text = self._fold.tasks.shapes[task].limit
         if text and text not in self._gates:
             limit = limit_of(text)
+            self.has_concurrency |= limit.concurrency > 0
             self._gates[text] = _Gate(limit, max(0.0, self._taken_over_at + limit.period_s))
         return self._gates.get(text)
 

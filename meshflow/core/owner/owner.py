@@ -13,6 +13,7 @@ Invariants:
 
 import math
 from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING
 
 from meshflow.core.dispatch.dispatch import Allotment, Dispatcher, DispatchSettings
 from meshflow.core.dispatch.fair_share import FairShare
@@ -37,6 +38,7 @@ from meshflow.core.upkeep.node_list import add_member_names
 from meshflow.core.wall_clock import WallClock
 from meshflow.ids import NodeId, RunId, account_of, dag_run_id, dag_run_name, workflow_of
 from meshflow.protocol.asks import (
+    BlockedScan,
     DagCreation,
     DagLookup,
     InboxRead,
@@ -67,6 +69,9 @@ from meshflow.protocol.requests import PAUSED_BLOB, CreateRun, LoadRun, PutBlob,
 from meshflow.protocol.software import FitAnswer
 from meshflow.protocol.structs import replace
 from meshflow.protocol.waits import Waits, pack_states
+
+if TYPE_CHECKING:
+    from meshflow.core.owner.deadlock_detector import DeadlockDetector
 
 _FEW = 8
 """A node that manages fewer workflow runs accepts a submitted one even if hashing assigns it to another node."""
@@ -130,6 +135,7 @@ class Owner:
         self._polled: dict[RunId, None] = {}
         """The dag runs that have had a `wait_for`, in the order in which they read their inboxes next."""
         self._agenda = Agenda()
+        self._deadlocks: DeadlockDetector | None = None
         self._scan_at = started_at
         self._wall = wall
 
@@ -380,6 +386,9 @@ class Owner:
                 assert owner.scheduler.value_waits is not None, run
                 owner.scheduler.value_waits.note_read(answers[0] if isinstance(answers[0], tuple) else ())
                 self._agenda.touch(run)
+                return []
+            case BlockedScan() if self._deadlocks is not None:
+                self._deadlocks.note_scan(answers[-1], now)
                 return []
             case RunLoad(run=run):
                 return self._claims.loaded(run, answers, self._wall.at(now))
@@ -651,10 +660,15 @@ class Owner:
         """Send all jobs for which there is credit, and the collected messages. Called after every batch of input."""
         effects: list[Effect] = []
         self._agenda.touch_due(now)
+        if self._deadlocks is not None and now >= self._deadlocks.due_at:
+            effects += self._deadlocks.flush(self._members, now)
         for run in self._agenda.touched:
             dag = self._dags.get(run)
             if dag is not None:
                 effects += dag.wake(now)
+                limits = dag.scheduler.limits
+                if limits and dag.fold.calls.callers and (limits.has_concurrency or dag.fold.calls.holds):
+                    self._watch_for_deadlock(run, now)
                 if waits := dag.scheduler.value_waits:
                     self._polled[run] = None
                     dag.scheduler.release_awaiting(now, self._wall.offset_s, dag.calls.blocked_on)
@@ -705,9 +719,18 @@ class Owner:
         self._agenda.schedule(run, min(dag.deadline(), relay.deadline()))
         return effects
 
+    def _watch_for_deadlock(self, run: RunId, now: float) -> None:
+        if self._deadlocks is None:
+            from meshflow.core.owner.deadlock_detector import DeadlockDetector  # Few runs need it.
+
+            self._deadlocks = DeadlockDetector(self.me, self._dags, self._asks, self._agenda.touch)
+        self._deadlocks.watch(run, now)
+
     def deadline(self) -> float:
         """When `flush` is next due without any input."""
         due = min(self._scan_at, self._agenda.deadline(), self._claims.deadline())
+        if self._deadlocks is not None:
+            due = min(due, self._deadlocks.due_at)
         return due if self._behind else min(due, self.dispatcher.deadline())
 
 

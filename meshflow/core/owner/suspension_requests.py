@@ -1,14 +1,11 @@
 """The owner's answer to a caller that is ready to suspend (`docs/internals/suspension.md`)."""
 
-from collections.abc import Iterable
-
 from meshflow.core.owner.dagowner import DagOwner
 from meshflow.core.owner.suspended_callers import must_end
 from meshflow.core.owner.task_states import AWAITING, ENDED, PAUSED, RUNNING, SUSPENDED, UPSTREAM
 from meshflow.core.run.holders import tasks_below
 from meshflow.errors import PeerError
 from meshflow.protocol import wire
-from meshflow.protocol.member import Member
 from meshflow.protocol.messages import Signal, SignalAnswer
 from meshflow.protocol.noted_adapter import CallerSuspended, as_noted
 from meshflow.protocol.structs import replace
@@ -39,23 +36,32 @@ def _may_suspend(dag: DagOwner, task: int, suspension: Suspension) -> bool:
     if caller is None or spec.at_most_once or len(caller.ended) != suspension.seen_count:
         return False
     needs = fold.needs.of(task, spec)
-    if needs.named or needs.borrowed:
-        return suspension.trigger is Trigger.DRAIN and not _has_work_in_progress(dag, task, dag.members)
+    if needs.borrowed:  # It would start again on the same node. Its attempt ends with that of its lender.
+        return False
+    if needs.named:
+        return suspension.trigger is Trigger.DRAIN and not _has_work_in_progress(dag, task)
     return suspension.trigger is Trigger.DRAIN or not must_end(fold, task)
 
 
-def _has_work_in_progress(dag: DagOwner, holder: int, members: Iterable[Member]) -> bool:
+def _has_work_in_progress(dag: DagOwner, holder: int) -> bool:
     """Whether a task below a holder of named resources runs, or can run. Borrowers can run on a draining node."""
     fold = dag.fold
-    has_other_node = not all(member.is_draining for member in members)
     for task in tasks_below(fold, holder):
         state = dag.scheduler.states.codes[task]
-        if state in _IDLE:
-            continue
-        if fold.needs.of(task, fold.tasks.shapes[task]).borrowed:
-            return True
-        if task not in dag.calls.waiters and (
-            state == RUNNING or any(dag.placement.allows(task, each.id) for each in members)
-        ):
+        if state == RUNNING:
+            cannot_restart = task in fold.calls.holds and fold.tasks.shapes[task].at_most_once
+            if cannot_restart or task not in dag.calls.waiters:
+                return True
+        elif state not in _IDLE and _can_run(dag, task):
             return True
     return False
+
+
+def _can_run(dag: DagOwner, task: int) -> bool:
+    """A borrower may wait for its turn behind a caller that waits for days."""
+    fold = dag.fold
+    loans = fold.needs.of(task, fold.tasks.shapes[task]).borrowed
+    taken = [loan for each in dag.calls.waiters for loan in fold.needs.of(each, fold.tasks.shapes[each]).borrowed]
+    if {(each.name, each.lender) for each in loans} & {(each.name, each.lender) for each in taken}:
+        return False
+    return any(dag.placement.allows(task, member.id) for member in dag.members)

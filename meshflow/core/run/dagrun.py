@@ -43,7 +43,6 @@ from meshflow.core.run.attempt_history import AttemptHistory
 from meshflow.core.run.cleanups import Cleanups
 from meshflow.core.run.counts import Counts
 from meshflow.core.run.failures import Failures
-from meshflow.core.run.holders import infer_hold, note_hold
 from meshflow.core.run.needs import RunNeeds
 from meshflow.core.run.notes import WORDINGS, merged
 from meshflow.core.run.outcome import caused_by_task, is_more_severe, not_started, run_ended
@@ -355,7 +354,7 @@ class DagRun(TaskGraph):
                     case TimeoutStarted(task=task, timeout_at=timeout_at):
                         self.history.start_timeout(task, timeout_at)
                     case ResourcesHeld(task=task, hold=hold):
-                        note_hold(self, task, hold)
+                        self.calls.note_hold(task, hold, self.tasks.shapes, self.instances)
                     case CallerSuspended(task=task, suspension=suspension):
                         self.history.suspensions[task] = suspension
                     case CallFound() | CallDropped() | AwaitCancelled() | CallerEnding() | CallsVoided() as change:
@@ -371,8 +370,8 @@ class DagRun(TaskGraph):
     def _add_call(self, entry: TaskCalled) -> Step:
         dag = self._append_call(entry, self.attempts[entry.caller])
         tasks = list(dag.tasks)
-        if entry.lent:
-            infer_hold(self, entry.caller)
+        if entry.lent and entry.caller in self.started_on:
+            self.calls.infer_hold(entry.caller, self.tasks.shapes[entry.caller], self.started_on[entry.caller][:2])
         if entry.kept_wait is not None:
             self.value_waits[dag.result] = entry.kept_wait
         self._is_tolerant = True

@@ -2,7 +2,7 @@
 it has run out. All of this follows from the log, so it survives the owner."""
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 
 from meshflow.protocol.graph import TaskSpec
 from meshflow.protocol.job_adapter import read_needs, read_row_needs
@@ -38,10 +38,24 @@ class RunNeeds:
         if needs.borrowed:
             self.own[task] = needs
 
+    def names(self, task: int, spec: TaskSpec) -> list[str]:
+        """The named resources of a task, including borrowed ones."""
+        return [name for name, _ in self.of(task, spec).declared.named]
+
+    def change_lender(self, task: int, names: Container[str], lender: str) -> None:
+        """If a task borrows these resources, they come from another attempt now."""
+        if task in self.own:
+            self.own[task] = replace(self.own[task], borrowed=with_lender(self.own[task].borrowed, names, lender))
+
     def note_raise(self, task: int, needs: Needs) -> None:
         """A task has run out of memory, and needs this from now on."""
         self.own[task] = needs
         self.raises[task] += 1
+
+
+def with_lender(loans: Sequence[Loan], names: Container[str], lender: str) -> tuple[Loan, ...]:
+    """The loans, with another lender for these names."""
+    return tuple([loan._replace(lender=lender) if loan.name in names else loan for loan in loans])
 
 
 def first_needs(spec: TaskSpec) -> Needs:

@@ -54,6 +54,7 @@ WORDINGS = {
         "interrupted tasks may not have cleaned up, because another run may have used their instruments: ",
         "check what they have left behind",
     ),
+    Topic.BLOCKED_CLEANUP: Wording("a deadlock has kept these tasks from cleaning up: ", "do their work by hand"),
     Topic.EXCLUDED: Wording(
         "tasks have run although an Action has excluded them: ",
         "any other parent or instance allows a task, so to choose a branch, call the tasks in a task with `if`",

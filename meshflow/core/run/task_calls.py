@@ -13,11 +13,11 @@ Invariants:
 """
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import assert_never
 
 from meshflow.core.run.call_paths import call_path
-from meshflow.core.run.needs import RunNeeds
+from meshflow.core.run.needs import RunNeeds, with_lender
 from meshflow.protocol import wire
 from meshflow.protocol.call_facts import CallFacts, ResourceHold
 from meshflow.protocol.graph import DagSpec, Edge, TaskSpec
@@ -312,6 +312,27 @@ class TaskCalls:
         """The run was stopped or cancelled."""
         self._is_stopping = True
         self.changed |= self.with_handlers
+
+    def note_hold(
+        self, holder: int, hold: ResourceHold, shapes: Sequence[TaskSpec], instances: Callable[[int], Sequence[int]]
+    ) -> None:
+        """An attempt lends its resources. Ended calls get its loans too, because a step may have to run again."""
+        self.holds[holder] = hold
+        worklist = [(self.callers[holder], self._needs.names(holder, shapes[holder]))] if holder in self.callers else []
+        for caller, names in worklist:
+            for call in (*caller.ended, *caller.open.values()):
+                call.lent = with_lender(call.lent, names, hold.lender)
+                for task in [each for own in call.tasks for each in (own, *instances(own))]:
+                    self._needs.change_lender(task, names, hold.lender)
+                    if task in self.callers:
+                        own_names = self._needs.names(task, shapes[task])
+                        worklist.append((self.callers[task], [name for name in names if name not in own_names]))
+
+    def infer_hold(self, task: int, spec: TaskSpec, attempt: tuple[int, int]) -> None:
+        """This attempt has made a call with loans. An owner of version 0.4.0 has logged no hold before it."""
+        is_logged = task in self.holds and self.holds[task].attempt == attempt
+        if not is_logged and self._needs.names(task, spec):
+            self.holds[task] = ResourceHold(attempt, salted_by=attempt)
 
     def note_split(self, task: int, instances: Sequence[int], shapes: Sequence[TaskSpec]) -> None:
         """Any task of the run has got these instances, which already have the needs of their rows."""

@@ -36,6 +36,11 @@ def plan_suspension(
     return Suspension(request.trigger, seen_count, keys, None if idle_s == math.inf else idle_s)
 
 
+def is_blocked() -> bool:
+    """Whether this process will never do anything unless a call ends."""
+    return _settled_idle_s((), 1) == math.inf
+
+
 def _settled_idle_s(loops: Container[object], sample_count: int) -> float:
     """A thread that was just woken up still seems to wait, so two samples in a row must agree."""
     previous_s = idleness.idle_s(loops)

@@ -203,8 +203,11 @@ class TaskCaller:
         if action == AWAIT_CALLS and self._may_suspend:
             action = AWAIT_SUSPENDABLE
         answer = self._ask(CallEnds, request, action)
-        while answer.suspend is not None:
-            self._suspend(answer.suspend)
+        while answer.suspend is not None or answer.asks_if_blocked:
+            if answer.suspend is not None:
+                self._suspend(answer.suspend)
+            else:
+                request = replace(request, is_blocked=_is_blocked())
             answer = self._ask(CallEnds, request, action)
         return answer
 
@@ -538,6 +541,13 @@ class TaskCaller:
             if end.failure and (end.failure.task, end.failure.summary) == (ended.outcome.task, ended.outcome.summary):
                 return replace(ended, outcome=replace(ended.outcome, details=end.failure.details))
         return ended
+
+
+def _is_blocked() -> bool:
+    with _unobserved():
+        from meshflow.processes.runner.suspending import is_blocked  # Few callers need it.
+
+        return is_blocked()
 
 
 def _handles_in(value: Any) -> list[CallHandle[Any]]:

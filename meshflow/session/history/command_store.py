@@ -16,7 +16,7 @@ from functools import partial
 
 from meshflow.core.upkeep.result_generations import is_generation
 from meshflow.ids import RunId, workflow_of
-from meshflow.protocol.catalog import COMMAND_REPORTS, POOLS, SCHEDULES
+from meshflow.protocol.catalog import BLOCKED_TASKS, COMMAND_REPORTS, POOLS, SCHEDULES
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import (
     Answer,
@@ -82,7 +82,7 @@ class CommandStore:
         match request:
             case CreateRun(record) if record.parent is None:
                 return run_entry(record, self._command)
-            case CreateRun(RunRecord(run, parent=COMMAND_REPORTS.parent)):
+            case CreateRun(RunRecord(run, parent=COMMAND_REPORTS.parent | BLOCKED_TASKS.parent)):
                 self.node_entries.add(run)
             case PutBlob(run, key) | PutFile(run, key) | CopyBlob(run, _, key) if is_generation(run):
                 self.cached |= dict.fromkeys([(run, key), (run, _folder_key(key))])
