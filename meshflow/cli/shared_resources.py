@@ -32,8 +32,9 @@ class SharedResources:
         self._config = config
         self._check_at = time.monotonic() + _CHECK_S
         self._told: set[tuple[str, str]] = set()
-        self._obstacles = {name: self._obstacle(name) for name in offers}
-        private.withheld_offers = [name for name, obstacle in self._obstacles.items() if obstacle]
+        self._obstacles: dict[str, str] = {}
+        if offers:
+            self._share_instruments(offers)
 
     @cached_property
     def _members(self) -> "list[Member]":
@@ -47,23 +48,26 @@ class SharedResources:
         except MeshflowError:
             return []
 
-    def _obstacle(self, name: str) -> str:
-        """Why the private node cannot take turns with the mesh at this instrument; empty: it can."""
+    def _share_instruments(self, names: Iterable[str]) -> None:
+        """A temporary run takes turns with this host too, but creates no state folder."""
         from meshflow.network.folder import state_path
         from meshflow.node.host_instruments import offered_units
         from meshflow.protocol.resources import amounts_of
         from meshflow.system.file_locks import lock_folder
 
-        is_here = bool(offered_units(lock_folder(state_path(self._config.settings.mesh.name, os.environ)), name))
-        if not self._private.has_mesh_store:
-            return f"a node of this host offers {name!r}, but this run is temporary, {_ADVICE}" if is_here else ""
-        for member in () if is_here else self._members:
-            if name in amounts_of(member.resources):
-                return (
+        try:
+            locks = lock_folder(state_path(self._config.settings.mesh.name, os.environ)).absolute()
+        except MeshflowError:
+            return
+        if os.path.isdir(locks):
+            self._private.instrument_locks = str(locks)
+        for name in [name for name in names if self._private.has_mesh_store and not offered_units(locks, name)]:
+            for member in [each for each in self._members if name in amounts_of(each.resources)]:
+                self._obstacles[name] = (
                     f"node {member.name} offers {name!r} on another host, under another account, with an older "
                     f"version or in more than 64 units, {_ADVICE}, or --temporary if this host has its own"
                 )
-        return ""
+        self._private.withheld_offers = [*self._obstacles]
 
     def refuse_unshared(self, mesh: "Mesh", names: Iterable[str]) -> None:
         """Raises WorkflowError if one of these named resources cannot be shared. `mesh` is the private one."""

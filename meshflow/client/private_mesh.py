@@ -115,6 +115,8 @@ class PrivateMesh:
         """A descriptor that keeps the folder: while a process has it open, nobody removes the folder."""
         self._place: Place | None = None
         self._may_have_runs = False
+        self.instrument_locks = ""
+        """As in `NodeOptions`."""
         self.withheld_offers: Sequence[str] = ()
         """The named resources that no node offers, whatever its plan and the settings say."""
         self.not_kept = ""
@@ -265,7 +267,8 @@ class PrivateMesh:
         assert process.stdin is not None
         with suppress(BrokenPipeError):  # It has ended. `connect` will notice this.
             options = [plan.name, plan.queues, plan.slots, plan.profile.hex(), self._is_single, plan.resources]
-            process.stdin.write(json.dumps([*options, self._place, *self.withheld_offers]).encode() + b"\n")
+            options += [self._place, self.instrument_locks, self.withheld_offers]
+            process.stdin.write(json.dumps(options).encode() + b"\n")
             process.stdin.flush()
         self._ready_until[plan.name] = time.monotonic() + _READY_S
 

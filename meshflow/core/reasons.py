@@ -441,7 +441,7 @@ def _of_mesh_limits(needs: Amounts, limits: Sequence[Limit], nodes: Sequence[Nod
         texts.append(f"the limit {limit.name!r} of the mesh ({limit.describe()}){held_by and f', held by {held_by}'}")
         if 0 < limit.concurrency < needs[limit.name] + sum(each.needs.amounts[limit.name] for each, _ in holders):
             is_nested = all(each.is_lending for each, _ in holders)
-            hint = "; every holder waits for other tasks, so cancel one if they wait for each other" * is_nested
+            hint = "; every holder waits for other tasks" * is_nested
             return f"waits for {texts[-1]}{hint}"
     has_rate = any(each.starts for each in limits if each.name in needs)
     cause = "; its rate is probably used up" if has_rate else "; a node that was lost may hold it for a minute"

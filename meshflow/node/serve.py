@@ -156,8 +156,9 @@ class NodeOptions(Struct):
     given_store: GivenStore | None = None
     """The store for runs. The keys of the keyspace stay in that of `store_url`."""
     command_lock: Path | None = None
-    """For the node of `meshflow run`, which shares limits and instruments with the mesh of `given_store`: the file that
-    it keeps locked, in the `lock_folder` of that mesh."""
+    """For the node of `meshflow run`, which shares the limits in `given_store`: the file that it keeps locked."""
+    instrument_locks: str = ""
+    """For such a node: the `lock_folder` of the mesh whose instruments it shares."""
     diagnose: Callable[[Sequence[NodeStatus]], Sequence[Incident]] | None = None
     """Finds the problems of the mesh, as `status` does. None: the node does not watch the health of its mesh."""
 
@@ -340,9 +341,8 @@ def _share_instruments(options: NodeOptions, shell: NodeLoop, opened: ExitStack)
         return
     from meshflow.node.host_instruments import HostInstruments
 
-    lock = options.command_lock
-    locks = lock.parent if lock else lock_folder(state_path(options.mesh, os.environ))
-    instruments = opened.enter_context(closing(HostInstruments(locks, is_command=lock is not None)))
+    locks = Path(options.instrument_locks or lock_folder(state_path(options.mesh, os.environ)))
+    instruments = opened.enter_context(closing(HostInstruments(locks, is_command=bool(options.instrument_locks))))
     shell.node.bookings.instruments = instruments
     shell.pollers.append(partial(shell.watch_instruments, instruments))
 

@@ -45,7 +45,7 @@ def main() -> None:
             line = sys.stdin.readline()
             if not line:
                 return  # The other process no longer needs this node.
-            name, queues, slots, profile, is_alone, resources, place, *withheld = json.loads(line)
+            name, queues, slots, profile, is_alone, resources, place, instrument_locks, withheld = json.loads(line)
             if not queues:
                 raise UsageError(f"the plan of node {name!r} names no queue")
             exit_with_stdin()
@@ -66,7 +66,7 @@ def main() -> None:
                 **resources,
             )
             supervisor = replace(options.supervisor, expected=profile_of(bytes.fromhex(profile)))
-            options = replace(options, share=options.share.without(withheld))
+            options = replace(options, share=options.share.without(withheld), instrument_locks=instrument_locks)
             if recorder is not None:
                 options = replace(options, given_store=recorder.for_node, command_lock=recorder.node_lock)
             code = serve(replace(options, supervisor=supervisor, is_alone=is_alone, diagnose=None))

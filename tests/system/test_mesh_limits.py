@@ -241,7 +241,7 @@ def test_a_holder_whose_node_is_killed_repeats_calls_only_after_another_run(lab,
     lab.await_nodes(2)
     lab.write("scan on", "")
     if is_used:
-        assert lab.cli("run", "stage.py", "case=plain", "--offers", "stage=1").returncode == 0
+        assert lab.cli("run", "stage.py", "case=plain", "--offers", "stage=1", "--temporary").returncode == 0
     lab.start("b", DEFAULT_QUEUES, 2, "--offers", "stage=1")
     lab.await_ready("b")
     assert finish(run) is State.COMPLETED
@@ -268,7 +268,6 @@ def test_a_call_that_must_not_or_cannot_borrow_is_refused(stage, case, message):
 
 def test_a_command_and_the_mesh_wait_for_each_other(lab, stage):
     command = ("run", "stage.py", "case=patient", "position=9", "--offers", "stage=1")
-    assert "cannot share it" in lab.cli(*command, "--temporary").stderr
     with ThreadPoolExecutor() as threads:
         alone = threads.submit(lab.cli, *command)
         eventually(lambda: stage.position == 9, "the stage has moved")
@@ -279,6 +278,14 @@ def test_a_command_and_the_mesh_wait_for_each_other(lab, stage):
         assert alone.result().returncode == 0
     flag.unlink()
     assert run.result(timeout=PATIENCE_S) == [1] * 3
+
+
+def test_a_command_refuses_an_instrument_that_it_cannot_lock(lab, stage):
+    (folder,) = lab.folder.rglob("instruments.d")
+    hidden = folder.rename(folder.with_name("of another.host"))
+    refused = lab.cli("run", "stage.py", "case=plain", "--offers", "stage=1")
+    hidden.rename(folder)
+    assert (refused.returncode, "node b offers 'stage' on another host" in refused.stderr) == (8, True)
 
 
 def test_a_draining_node_lets_its_holder_finish(lab, stage):
