@@ -108,6 +108,8 @@ class RunHandle:
         self._numbering: tuple[float, RunView] | None = None
         """A view that tells how the attempts in output are counted, and the time of the last line that it knows."""
         self._has_warned = False
+        self._logs_for_send: list[RunSubscription] = []
+        """What `send` has read of a large run, while no thread uses it."""
 
     def __repr__(self) -> str:
         """The run with its last known state. `repr` sends no requests."""

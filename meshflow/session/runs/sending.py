@@ -24,6 +24,7 @@ from meshflow.protocol.noted_adapter import (
 from meshflow.protocol.records import Batch, Stop
 from meshflow.protocol.requests import Append, GetBlob, ListRuns, ReadLog
 from meshflow.protocol.structs import replace
+from meshflow.rare_collection import rarely_collected
 from meshflow.session.connection.offline import OfflineMesh
 from meshflow.session.connection.subscriptions import RunSubscription
 from meshflow.views.open_waits import OpenWait, begun_waits, open_waits
@@ -37,6 +38,7 @@ _FIRST_BUILD_WITH_IDS = 11
 _MAX_KEY_CHARS = 1000
 _CONFIRM_S = 5.0
 """If a wait may close within this time, the sender waits as long for the decision of the owner."""
+_MANY_TASKS = 100
 _POLL_S = 0.05
 _SIMILARITY = 0.8
 _SUFFIX = re.compile(r"(?<=[\W_])[^\W_]$|\d+")
@@ -56,6 +58,7 @@ class Delivery(NamedTuple):
     """Whether it was sent with the same key before, so that nothing has changed."""
 
 
+@rarely_collected
 def send_value(
     run: "RunHandle", name: str, value: object, *, id: str | None = None, key: str | None = None, force: bool = False
 ) -> Delivery:
@@ -69,7 +72,7 @@ def send_value(
     if run.record.has_parts:
         raise UsageError(f"run {run.id} is a flow of flows; send the value to the run of one flow: meshflow runs")
     mesh = run.session.mesh
-    logs = run.follow(with_output=False, with_events=False, mesh=mesh)
+    logs = _take_logs(run)
     inbox: list[Batch] = []
     while True:
         logs.refresh()
@@ -88,7 +91,18 @@ def send_value(
             mesh.hint(RunOpen(record.run))
     if id:
         _confirm(logs, sent, len(inbox))
+    if logs.view.task_count >= _MANY_TASKS:
+        run._logs_for_send[:] = [logs]
     return delivery
+
+
+def _take_logs(run: "RunHandle") -> RunSubscription:
+    """Reading a large run takes seconds, so a further value continues where the last one has ended."""
+    with suppress(IndexError):
+        logs = run._logs_for_send.pop()
+        if logs.mesh is run.session.mesh:
+            return logs
+    return run.follow(with_output=False, with_events=False, mesh=run.session.mesh)
 
 
 def read_inbox(run: "RunHandle", start: int = 0) -> list[Batch]:
