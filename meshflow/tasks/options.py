@@ -69,6 +69,8 @@ class ChangedOptions(StepOptions, total=False):
 def with_defaults(defaults: Mapping[str, Any], own: Mapping[str, Any]) -> dict[str, Any]:
     """The options of a task in a workflow with these defaults. Variables add up."""
     options = {**defaults, **own}
+    if own.get("at_most_once") and "suspend" not in own:
+        options.pop("suspend", None)
     if defaults.get("env"):
         options["env"] = {**defaults["env"], **(own.get("env") or {})}
     return options

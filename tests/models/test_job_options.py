@@ -7,6 +7,7 @@ import pytest
 from meshflow.errors import UsageError
 from meshflow.models.job_options import JobOption, JobOptions
 from meshflow.models.task import BaseTask
+from meshflow.tasks.options import with_defaults
 
 
 @pytest.mark.parametrize(
@@ -74,3 +75,9 @@ def test_job_options_are_readable_as_attributes() -> None:
 def test_wrong_resumes_are_refused(options):
     with pytest.raises(UsageError, match="resumes"):
         BaseTask("t", **options)
+
+
+def test_at_most_once_refuses_suspend_unless_that_is_only_a_default():
+    assert with_defaults({"suspend": True}, {"at_most_once": True}) == {"at_most_once": True}
+    with pytest.raises(UsageError, match="suspend"):
+        BaseTask("charge", suspend=True, at_most_once=True)
