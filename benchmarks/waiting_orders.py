@@ -1,4 +1,4 @@
-"""What do 10,000 waiting orders cost? `python -m benchmarks.waiting_orders`
+"""What do waiting orders cost? `python -m benchmarks.waiting_orders [COUNT]`
 
 An order charges, waits for an approval, and ships. DBOS is measured if it is installed.
 """
@@ -26,7 +26,7 @@ from benchmarks.mesh import WORKFLOWS
 from benchmarks.real import usage
 from benchmarks.workflows.orders import TIMEOUT_S, mark
 
-QUESTION = "What do 10,000 waiting orders cost?"
+QUESTION = "What do waiting orders cost?"
 _COUNT = 10_000
 _ANSWERS = 15
 _SETTLE_S = 20.0
@@ -109,13 +109,14 @@ def figures_of(name: str, count: int) -> list[Figure]:
         added_bytes = usage.memory_bytes(os.getpid()) - empty_bytes
         idle_percent = _idle_percent(_IDLE_S)
         answers = tuple(_answer_s(shop, folder, each * count // _ANSWERS) for each in range(_ANSWERS))
+    row = f"{name} ({count:,})"
     return [
-        Figure(f"added memory, {name}", "MB", (added_bytes / 1e6,)),
-        Figure(f"added at the peak, {name}", "MB", ((memory.peak_bytes - empty_bytes) / 1e6,)),
-        Figure(f"CPU without orders, {name}", "%", (empty_percent,)),
-        Figure(f"CPU while they wait, {name}", "%", (idle_percent,)),
-        Figure(f"CPU to start one, {name}", "ms", (1000 * start_s / count,)),
-        Figure(f"from answer to shipping, {name}", "s", answers),
+        Figure(f"added memory, {row}", "MB", (added_bytes / 1e6,)),
+        Figure(f"added at the peak, {row}", "MB", ((memory.peak_bytes - empty_bytes) / 1e6,)),
+        Figure(f"CPU without orders, {row}", "%", (empty_percent,)),
+        Figure(f"CPU while they wait, {row}", "%", (idle_percent,)),
+        Figure(f"CPU to start one, {row}", "ms", (1000 * start_s / count,)),
+        Figure(f"from answer to shipping, {row}", "s", answers),
     ]
 
 
@@ -134,7 +135,7 @@ def _answer_s(shop: Shop, folder: str, number: int) -> float:
     return time.perf_counter() - sent_at
 
 
-def measure() -> Report:
+def measure(count: int = _COUNT) -> Report:
     """Each system has a new process, which is killed afterwards, because waiting threads would keep it alive."""
     compileall.compile_dir(ROOT / "meshflow", quiet=1)  # As pip does.
     versions = {_DBOS: version("dbos")} if find_spec("dbos") else {}
@@ -142,11 +143,11 @@ def measure() -> Report:
     for name in [each for each in SYSTEMS if each != _DBOS or versions]:
         with ProcessPoolExecutor(1, get_context("spawn")) as pool:
             try:
-                figures += pool.submit(figures_of, name, _COUNT).result()
+                figures += pool.submit(figures_of, name, count).result()
             finally:
                 pool.submit(os._exit, 0)
     return Report(QUESTION, tuple(figures), versions, () if versions else (f"{_DBOS}: it is not installed",))
 
 
 if __name__ == "__main__":
-    answer("waiting_orders", measure)
+    answer("waiting_orders", partial(measure, *map(int, sys.argv[1:])), is_update=True)
