@@ -6,6 +6,8 @@ Names are imported on first use, so a process that only calls Python functions d
 from importlib import import_module
 from typing import TYPE_CHECKING
 
+from meshflow.models import calling
+
 if TYPE_CHECKING:
     from meshflow.containers.container_task import ContainerTask
     from meshflow.notebooks.notebook_task import NotebookTask
@@ -34,3 +36,12 @@ def __getattr__(name: str) -> object:
     value: object = getattr(import_module(_MODULES[name]), name)
     globals()[name] = value
     return value
+
+
+def _inline_caller() -> calling.Caller:
+    from meshflow.tasks.inline_calls import InlineCaller  # Only unit tests need it.
+
+    return InlineCaller({})
+
+
+calling.make_inline_caller = _inline_caller

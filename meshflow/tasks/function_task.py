@@ -187,15 +187,6 @@ def _has_generators(returned: Sequence[object] | None) -> bool:
     return returned is not None and any(random_streams.generators_in(returned[0]))
 
 
-def _inline_caller() -> calling.Caller:
-    from meshflow.tasks.inline_calls import InlineCaller  # Only unit tests need it.
-
-    return InlineCaller({})
-
-
-calling.make_inline_caller = _inline_caller
-
-
 class TaskFunction(Generic[T]):
     """A function with the decorator `@task`. Calling it in a workflow function creates a task."""
 

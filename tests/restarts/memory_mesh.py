@@ -18,7 +18,11 @@ from itertools import count
 from multiprocessing.connection import wait
 from typing import NamedTuple
 
-import meshflow.processes.runner.awaited_calls  # noqa: F401  Otherwise each fork would import it.
+import meshflow.attempts.lookup  # Otherwise each fork would import these.
+import meshflow.processes.runner.awaited_calls
+import meshflow.processes.runner.loop_clock
+import meshflow.processes.runner.replay
+import meshflow.processes.runner.suspending  # noqa: F401
 from meshflow.client.offline import OfflineMesh
 from meshflow.core.membership.membership_settings import MembershipSettings
 from meshflow.core.node import Node
@@ -35,6 +39,7 @@ from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State, Value
 from meshflow.protocol.requests import Append, LoadRun
 from meshflow.protocol.structs import replace
+from meshflow.protocol.suspension import START_TIMEOUT
 from meshflow.protocol.task_calls import AWAIT_CALLS, END_CALLS
 from meshflow.store.memory import MemoryStore
 from meshflow.version import BUILD
@@ -94,6 +99,8 @@ class Link:
         threading.Thread(target=self._read, name="meshflow-answers").start()
         while True:
             job, code = self._answers[0].get()
+            if job.timeout_s:
+                self.signal(START_TIMEOUT, {})
             ended = run_attempt(job, code, self, folder)
             with self._lock:
                 self._pipe.send(ended)
@@ -142,6 +149,14 @@ class MemoryMesh(OfflineMesh):
     def close(self):
         while self._idle or self._busy:
             (self._idle or self._busy).pop().close()
+
+    def reset(self):
+        """Begin without nodes. Idle processes stay."""
+        while self._busy:
+            self._busy.pop().close()
+        self.cores.clear()
+        self.interrupted.clear()
+        self._messages.clear()
 
     def perform(self, requests):
         return self.memory.perform([*map(self._stamped, requests)])

@@ -19,21 +19,22 @@ class Operator:
 
     def __init__(self, mesh, client, folder, seed):
         self.source = program(seed)
+        print(self.source.removeprefix(LEAVES))
         self.expected = in_plain_python(self.source, folder)
         Path("flow.py").write_text(HEADER + self.source + FOOTER)
         self._mesh = mesh
         self._client = client
         self._folder = folder
-        self._owner = mesh.start(*OWNER)
-        self._worker = mesh.start(*WORKER)
 
     def check(self, interruptions):
         """They are given by their steps. Returns the number of steps."""
         mesh = self._mesh
+        mesh.reset()
+        self._owner = mesh.start(*OWNER)
+        self._worker = mesh.start(*WORKER)
         ledger = Ledger(self._folder)
         run = self._client.submit("flow.py", {"folder": str(self._folder)})
         first_step = mesh.step_count
-        mesh.interrupted.clear()
 
         def has_ended():
             ledger.serve(run, mesh.time_out)
@@ -48,7 +49,7 @@ class Operator:
         try:
             mesh.work_until(has_ended)
         finally:
-            print(ledger.lines(), open_tasks(run), self.source.removeprefix(LEAVES))
+            print(ledger.lines(), open_tasks(run))
         result = run.result() if run.state is State.COMPLETED else None
         assert Behaviour(ledger.effects(mesh.interrupted), result) == self.expected, run.reason
         assert not run.view().outcome.notes
