@@ -132,6 +132,7 @@ class Topic(Enum):
     DIVERGED = "diverged"
     REPLAYED_FILES = "replayed_files"
     KEPT_AFTER_HANDLER = "kept_after_handler"
+    IGNORED_VALUE = "ignored_value"
     UNFINISHED_CLEANUP = "unfinished_cleanup"
     LOST_INSTRUMENT = "lost_instrument"
     NO_CLEANUP = "no_cleanup"

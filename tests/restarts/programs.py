@@ -174,10 +174,10 @@ class Ledger:
         return [tuple(line.split(": ")) for line in (self.folder / "ledger").read_text().splitlines()]
 
     def effects(self, interrupted=()):
-        """The tasks that were `interrupted` may have run twice."""
+        """The tasks that were `interrupted` may have run again."""
         lines = self.lines()
         for line in dict.fromkeys(lines):
-            if line[0] in interrupted and lines.count(line) > 1:
+            while line[0] in interrupted and lines.count(line) > 1:
                 lines.remove(line)
         return [effect for _, effect in lines]
 

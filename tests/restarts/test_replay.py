@@ -369,3 +369,18 @@ def test_a_cancelled_run_ends_although_its_cleanup_does_not(story):
     story.run.cancel()
     assert story.finish() is State.CANCELLED
     assert "has not waited for the clean-up" in story.warnings
+
+
+def test_a_value_that_arrives_before_its_wait_is_cancelled_is_reported(story):
+    story.start("""
+        @task
+        def root(folder, x):
+            veto = wait_for("veto")
+            wait_for("go").result()
+            veto.cancel()
+    """)
+    story.reach("go")
+    story.run.send("veto", 1)
+    story.mesh.work_until(lambda: "veto" not in open_tasks(story.run))
+    story.finish(go=1)
+    assert "whose value had arrived: 'veto'" in story.warnings

@@ -45,6 +45,9 @@ WORDINGS = {
         "finished calls were kept, although an `except` clause had since called ",
         "if that has undone them, run the workflow anew",
     ),
+    Topic.IGNORED_VALUE: Wording(
+        "a task has cancelled or left a wait whose value had arrived: ", "the sender may think that it was used"
+    ),
     Topic.UNFINISHED_CLEANUP: Wording("the cancelled run has not waited for the clean-up of ", "finish it by hand"),
     Topic.LOST_INSTRUMENT: Wording(
         "interrupted tasks have made all their calls again, because another run may have used their instruments: ",

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from meshflow.errors import MeshflowError
+from meshflow.packing.calls import Terminated
 from meshflow.processes.runner.ended_calls import EndedCalls
 
 _SETTLING_TURNS = 8
@@ -93,7 +94,7 @@ class AwaitedCalls:
 
     def _read(self, count: int) -> None:
         is_connected = False
-        with suppress(MeshflowError):
+        with suppress(MeshflowError, Terminated):
             self._ends.await_more(count)
             is_connected = True
         with suppress(RuntimeError):  # The loop is closed.

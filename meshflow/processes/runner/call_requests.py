@@ -56,10 +56,6 @@ class CallRequests:
         """The attempt has made or found the call with this key."""
         self._made ^= int.from_bytes(short_digest(key.encode()).encode(), "big")
 
-    def successor(self, identity: Identity) -> Identity:
-        """The identity under which a call runs again if its end no longer holds."""
-        return identity._replace(key=f"{short_digest(identity.key.encode())}.1")
-
     def _counted(self, content: str) -> str:
         digest = short_digest(content.encode(errors="surrogatepass"))
         self._counts[digest] += 1

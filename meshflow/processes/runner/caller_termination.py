@@ -4,11 +4,25 @@ clean up, or will start again, and must undo nothing."""
 import _thread
 import signal
 import threading
+import time
+import traceback
 from collections.abc import Callable
+from types import FrameType
 
 from meshflow.errors import RequestFailed
 from meshflow.processes.runner import termination
 from meshflow.protocol.task_calls import END_CALLS
+
+_CALL_MODULES = ("meshflow.processes.runner.task_caller", "meshflow.processes.runner.awaited_calls")
+
+_RESEND_S = 0.1
+"""Python misses a signal that arrives just before a thread blocks."""
+
+
+def is_in_call_code(frame: FrameType) -> bool:
+    """Whether an exception in this frame could damage a request, or be swallowed by an event loop."""
+    modules = [str(each.f_globals.get("__name__")) for each, _ in traceback.walk_stack(frame)]
+    return modules[0].startswith("asyncio.") or any(module in _CALL_MODULES for module in modules)
 
 
 class CallerTermination:
@@ -32,15 +46,17 @@ class CallerTermination:
             self._ask_owner(END_CALLS, b"")
             self._is_ending = True
         except (RequestFailed, OSError):
-            if is_deferred:
-                self._must_exit = True
+            self._must_exit = is_deferred
+            while self._must_exit:
                 signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGTERM)
+                time.sleep(_RESEND_S)
         finally:
             self._is_answered.set()
 
     def _exit_if_refused(self, *_: object) -> None:
         """No `finally` runs, as in a suspension."""
         if self._must_exit:
+            self._must_exit = False
             termination.exit_terminated()
 
     def allows_calls(self) -> bool:

@@ -7,10 +7,11 @@ warning; `at_most_once` refuses.
 import math
 import sys
 from collections import OrderedDict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from meshflow.errors import UsageError
+from meshflow.ids import short_digest
 from meshflow.processes.runner import idleness
 from meshflow.processes.runner.changed_files import ChangedFiles
 from meshflow.protocol.call_facts import CallFacts, PastCall
@@ -69,12 +70,21 @@ class Replay:
 
     # --- each call ---
 
-    def must_repeat(self, key: str, end: CallEnd | None) -> bool:
-        """Whether the past call with this key cannot stand for the call that is being made.
+    def valid_key(self, key: str, ends: Mapping[str, CallEnd]) -> str:
+        """For the call that is being made: the key of the past call that stands for it, or else a new key.
 
         Raises:
-            UsageError: it has `at_most_once`.
+            UsageError: it must run again, and has `at_most_once`.
         """
+        while True:
+            successor = f"{short_digest(key.encode())}.1"
+            is_replaced = successor in self.calls or successor in ends
+            if not is_replaced and not self._must_repeat(key, ends.get(key)):
+                return key
+            self._tick_off(key)
+            key = successor
+
+    def _must_repeat(self, key: str, end: CallEnd | None) -> bool:
         self._check_reads()
         call = self.calls.get(key)
         if call is not None and call.cancelled_turn:
@@ -115,8 +125,7 @@ class Replay:
         self._has_repeated = True
         return True
 
-    def note_replaced(self, key: str) -> None:
-        """The call with this key runs again under another key."""
+    def _tick_off(self, key: str) -> None:
         self._found.add(key)
         call = self._missing.pop(key, None)
         if call is not None and not call.is_repeatable:
@@ -125,7 +134,7 @@ class Replay:
     def note_found(self, key: str, *, has_ended: bool) -> None:
         """The caller has made a past call again."""
         call = self.calls[key]
-        self.note_replaced(key)
+        self._tick_off(key)
         self._latest_turn = max(self._latest_turn, call.made_turn)
         if not has_ended:
             self._running.add(key)

@@ -412,7 +412,9 @@ class TaskRunner:
         record = observer.end()
         outcome = failure_outcome(exc, None if host is None else host.options)
         if host is not None and host.caller is not None:
-            outcome = replace(outcome, task=host.caller.failed_call(exc))
+            from meshflow.processes.runner.call_errors import failed_call  # Most tasks call none.
+
+            outcome = replace(outcome, task=failed_call(exc))
         if host is not None and host.options and host.options.retries and not is_retryable(host.retry_on, exc):
             outcome = outcome.as_permanent()
         process_tree.await_sigterm_after(foreign_text(exc))

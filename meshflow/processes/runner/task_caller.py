@@ -11,7 +11,6 @@ import logging
 import sys
 import threading
 import time
-import traceback
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from functools import partial
@@ -28,15 +27,15 @@ from meshflow.models.action import Action
 from meshflow.models.dag_uses import may_inspect
 from meshflow.models.task_data import RETURNED, returned_by
 from meshflow.models.wiring import load_defaults, map_leaves
-from meshflow.packing.calls import RemoteTraceback, Terminated
+from meshflow.packing.calls import Terminated
 from meshflow.packing.datasets import dump_inline, load_data
 from meshflow.pickling import random_streams, run_data
-from meshflow.pickling.error_copies import unpickle_error, with_type_of
 from meshflow.processes.runner.call_describer import CallDescriber
+from meshflow.processes.runner.call_errors import error_of
 from meshflow.processes.runner.call_requests import CallRequests, Identity
 from meshflow.processes.runner.call_roles import Role, role_of_call
 from meshflow.processes.runner.call_settings import CallSettings
-from meshflow.processes.runner.caller_termination import CallerTermination
+from meshflow.processes.runner.caller_termination import CallerTermination, is_in_call_code
 from meshflow.processes.runner.ended_calls import EndedCalls
 from meshflow.protocol import wire
 from meshflow.protocol.call_facts import PastCall
@@ -129,6 +128,8 @@ class TaskCaller:
         self._unread: dict[str, None] = {}
         self._unused_waits: dict[str, None] = {}
         """The calls of `wait_for` whose handles were neither read nor passed on."""
+        self._unseen_answers: set[str] = set()
+        """The same for `wait_for` alone, with the cancelled ones, and without those that `wait` has returned."""
         self._handled: set[str] = set()
         """The failed tasks whose errors were raised in this task."""
         self._has_seen_failure = False
@@ -192,10 +193,8 @@ class TaskCaller:
         way, so there the task learns of its end through its calls."""
         if not self._ends.keeps_facts or frame is None:
             return False
-        modules = [str(each.f_globals.get("__name__")) for each, _ in traceback.walk_stack(frame)]
-        is_in_call = __name__ in modules or modules[0].startswith(("asyncio.", "meshflow.processes.runner."))
         is_behind = self._replay is not None and self._replay.is_behind
-        is_deferred = (is_in_call or is_behind or self._refusal is not None) and not self._job.is_resumable
+        is_deferred = (is_in_call_code(frame) or is_behind or self._refusal is not None) and not self._job.is_resumable
         self._termination.begin(is_deferred=is_deferred)
         return is_deferred
 
@@ -296,7 +295,7 @@ class TaskCaller:
     ) -> CallHandle[Any]:
         with self._lock, _unobserved(), run_data.collected(data):
             with self._refusing():
-                key = identity.key if self._replay is None else self._valid_key(self._replay, identity)
+                key = identity.key if self._replay is None else self._replay.valid_key(identity.key, self._ends.by_key)
                 self._ends.expect(call.dag.result_task, key, identity.site, is_harmless=role.may_undo or call.is_wait)
             end = self._ends.by_key.get(key)
             if self._replay is not None and key in self._replay.calls:
@@ -314,16 +313,6 @@ class TaskCaller:
             yield
         except UsageError as refusal:
             self._refuse(CallsRefused(str(refusal)))
-
-    def _valid_key(self, replay: "Replay", identity: Identity) -> str:
-        """The key of the past call that stands for this one, or else the key under which it must run."""
-        while True:
-            successor = self._requests.successor(identity)
-            is_replaced = successor.key in replay.calls or successor.key in self._ends.by_key
-            if not is_replaced and not replay.must_repeat(identity.key, self._ends.by_key.get(identity.key)):
-                return identity.key
-            replay.note_replaced(identity.key)
-            identity = successor
 
     def _start_checked(self, call: WiredCall, request: StartCall, data: run_data.RunData, *, is_repeated: bool) -> str:
         """Start a call, or attach to an open one. Returns its name."""
@@ -360,6 +349,9 @@ class TaskCaller:
             self._requests.note_made(key)
         for earlier in call.arguments.values():
             self._unused_waits.pop(earlier._key, None)
+            self._unseen_answers.discard(earlier._key)
+        if call.is_wait and not call.is_sleep:
+            self._unseen_answers.add(key)
         if call.is_wait:
             self._unused_waits[key] = None
 
@@ -390,7 +382,9 @@ class TaskCaller:
     def first(self, keys: Sequence[str]) -> str:
         """Wait for the first of these calls to end."""
         self._deferred.start()
-        return self._ends.first(keys).key
+        key = self._ends.first(keys).key
+        self._unseen_answers.discard(key)
+        return key
 
     async def ended(self, key: str) -> None:
         """Completes in the running event loop when the call has ended. Cancelling its last await cancels the call."""
@@ -439,6 +433,7 @@ class TaskCaller:
 
     def _completed(self, key: str) -> CallEnd:
         end = self._mark_read(key)
+        self._unseen_answers.discard(key)
         if end.failure is not None:
             self._has_seen_failure = True
             raise self._error_of(end.failure)
@@ -452,17 +447,9 @@ class TaskCaller:
         return returned_by(load_data(content))
 
     def _error_of(self, failure: CallFailure) -> BaseException:
-        cause, summary, details = failure.facts.cause, failure.summary, failure.details
-        if cause is Cause.RUN_STOPPED:
+        if failure.facts.cause is Cause.RUN_STOPPED:
             self._refuse(RunStopping())
-        error = unpickle_error(failure.error) if failure.error else None
-        if error is None:
-            failed = TaskFailed(f"task {failure.task!r}: {summary}")
-            error = with_type_of(failed, TimeoutError()) if cause is Cause.TIMEOUT else failed
-        remote = RemoteTraceback(f"in task {failure.task!r}:\n{details or summary}\n")
-        vars(remote)["called_task"] = failure.task
-        BaseException.__setattr__(error, "__cause__", remote)  # The error may be a frozen dataclass.
-        return error
+        return error_of(failure)
 
     # --- the end of the task ---
 
@@ -503,15 +490,6 @@ class TaskCaller:
             return None
         return map_leaves(returned, _result_if_handle) if handles else returned
 
-    @staticmethod
-    def failed_call(error: BaseException | None) -> str:
-        """The called task whose failure is this error of the caller, or its declared cause; empty: there is none."""
-        seen = set()
-        while error is not None and not isinstance(error, RemoteTraceback) and id(error) not in seen:
-            seen.add(id(error))
-            error = error.__cause__ or (error.exceptions[0] if isinstance(error, BaseExceptionGroup) else None)
-        return getattr(error, "called_task", "")
-
     def await_cleanups(self) -> None:
         """Clean-up calls end before their caller: they may need its instrument, and a retry must follow them."""
         with suppress(RequestFailed):
@@ -523,8 +501,8 @@ class TaskCaller:
         self.await_cleanups()
         if self._replay is not None and self._refusal is None:
             self._replay.finish(has_returned=ended.state is State.COMPLETED)
-        for name in self._ends.unrepeated_handler_calls() if ended.state is State.COMPLETED else ():
-            self._warn(Note(Topic.KEPT_AFTER_HANDLER, repr(name), name))
+        if ended.state is State.COMPLETED:
+            self._warn_of_leftovers()
         if isinstance(self._refusal, RunStopping):
             outcome = Outcome(Cause.RUN_STOPPED, "its calls could not go on, because its run was ending")
             return AttemptEnd(
@@ -533,6 +511,13 @@ class TaskCaller:
         if self._forwarded and ended.state is State.COMPLETED:
             return replace(ended, outcome=replace(ended.outcome, cause=Cause.FORWARDED, task=self._forwarded))
         return self._without_own_traceback(ended) if ended.outcome.task else ended
+
+    def _warn_of_leftovers(self) -> None:
+        for name in self._ends.unrepeated_handler_calls():
+            self._warn(Note(Topic.KEPT_AFTER_HANDLER, repr(name), name))
+        for end in map(self._ends.by_key.get, sorted(self._unseen_answers)):
+            if end is not None and end.failure is None:
+                self._warn(Note(Topic.IGNORED_VALUE, repr(end.name), end.name))
 
     def _without_own_traceback(self, ended: AttemptEnd) -> AttemptEnd:
         """A task deep in a recursion adds no frames to an error that it only passes on."""
