@@ -55,7 +55,7 @@ class Offer:
             value = _content(end.value)
             if value is None:
                 return None
-            return lambda: AttemptEnd(end.state, outcome, value, None, dependencies=end.dependencies)
+            return lambda: AttemptEnd(end.state, outcome, value, None, dependencies=end.dependencies, error=end.error)
 
         return Candidate(
             dependencies=dependencies.decode(end.dependencies).dependencies,

@@ -21,6 +21,8 @@ class CallFacts(Struct, tag=240):
     """Whether the caller was handling an exception."""
     reads: tuple[str, ...] = ()
     """Files that the caller itself has read for the first time since its previous call."""
+    seen_failures: tuple[str, ...] = ()
+    """The keys of the failed calls that the caller has seen since then."""
 
 
 class PastCall(Struct, tag=241):
@@ -37,6 +39,8 @@ class PastCall(Struct, tag=241):
     """Whether the caller need not make it again, because it only sleeps or is superseded."""
     is_repeatable: bool = True
     """Whether no task in or below it has `at_most_once`."""
+    is_overtaken: bool = False
+    """Whether it is superseded, although it is overtaken (`core/run/caught_failures.py`)."""
     takes_value: bool = False
     """Whether it is a `wait_for`."""
     has_wait_below: bool = False

@@ -48,8 +48,8 @@ class EarlierCall(Struct, tag=211):
     wait: ValueWait | None = None
     """For `wait_for`: the wait with its value; None: the person is asked."""
     may_undo: bool = False
-    is_in_handler: bool = False
-    """As in `CallFacts`. Both are False if its caller starts afresh."""
+    is_overtaken: bool = False
+    """As in `CallFacts` and `core/run/caught_failures.py`. Both are False if its caller starts afresh."""
 
     def without_answer(self) -> "EarlierCall":
         """The call, for which a person is asked again if it is a wait."""

@@ -131,7 +131,7 @@ class Topic(Enum):
     REPEATED_DAGS = "repeated_dags"
     DIVERGED = "diverged"
     REPLAYED_FILES = "replayed_files"
-    KEPT_AFTER_HANDLER = "kept_after_handler"
+    OUT_OF_ORDER = "out_of_order"
     IGNORED_VALUE = "ignored_value"
     UNFINISHED_CLEANUP = "unfinished_cleanup"
     LOST_INSTRUMENT = "lost_instrument"

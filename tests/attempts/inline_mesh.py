@@ -28,6 +28,7 @@ from meshflow.dependencies.observer import observer
 from meshflow.errors import RequestFailed
 from meshflow.pickling import run_data
 from meshflow.pickling.error_copies import pickle_for_caller
+from meshflow.processes.runner.call_errors import failed_call
 from meshflow.processes.runner.failures import failure_outcome
 from meshflow.protocol import wire
 from meshflow.protocol.effects import AnswerTask, Ask, Start
@@ -36,6 +37,7 @@ from meshflow.protocol.messages import Finished, Returned
 from meshflow.protocol.outcome_adapter import with_outcome
 from meshflow.protocol.records import State, Value
 from meshflow.protocol.requests import GetBlob, LoadRun
+from meshflow.protocol.structs import replace
 from meshflow.sources import importer
 from meshflow.store.memory import MemoryStore
 from meshflow.testing.memory_host import MemoryClient, MemoryHost
@@ -169,7 +171,8 @@ def run_attempt(job, code, parent, folder):
     try:
         end = host.attempt(job)
     except BaseException as error:
-        end = AttemptEnd(State.FAILED, failure_outcome(error, None), b"", None, error=pickle_for_caller(error))
+        outcome = replace(failure_outcome(error, None), task=failed_call(error))
+        end = AttemptEnd(State.FAILED, outcome, b"", None, error=pickle_for_caller(error))
     if host.caller is not None:
         end = host.caller.conclude(end)
     value = Value(end.value, size_bytes=len(end.value))

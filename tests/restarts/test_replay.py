@@ -274,7 +274,7 @@ def test_a_retry_starts_afresh_only_after_a_cleanup(story, retries, handler, eff
 
 
 @pytest.mark.parametrize("retries", [0, 1])
-def test_a_fallback_keeps_finished_calls_and_is_reported_if_it_is_not_repeated(story, retries):
+def test_a_fallback_keeps_finished_calls_and_a_repeated_failure_is_reported(story, retries):
     story.start(
         MEASURE.format(retries=retries, options="", handler=f"except Declined:\n        x = {CLOSE}\n    assert not x")
     )
@@ -282,7 +282,7 @@ def test_a_fallback_keeps_finished_calls_and_is_reported_if_it_is_not_repeated(s
         story.finish()
         story.retry("% 2", "% 1")
     assert (story.finish(), story.effects) == (State.COMPLETED, "open glitch close glitch")
-    assert "act" in story.warnings
+    assert "after the calls that had followed their failures: 'glitch_once" in story.warnings
 
 
 def test_at_most_once_refuses_a_fresh_start(story):
@@ -384,3 +384,132 @@ def test_a_value_that_arrives_before_its_wait_is_cancelled_is_reported(story):
     story.mesh.work_until(lambda: "veto" not in open_tasks(story.run))
     story.finish(go=1)
     assert "whose value had arrived: 'veto'" in story.warnings
+
+
+INDIRECT = """
+from concurrent.futures import ThreadPoolExecutor
+
+async def close(folder):
+    await act(folder, "park")
+    await act(folder, "close")
+
+async def close_all(folder):
+    await asyncio.gather(close(folder))
+
+@task(retries=1)
+async def root(folder, x):
+    await act(folder, "open")
+    try:
+        await glitch_once(folder)
+        await wait_for("never")
+    {handler}
+"""
+
+
+@pytest.mark.parametrize("end", ["stop", "cancel"])
+@pytest.mark.parametrize(
+    "handler",
+    [
+        "finally: await asyncio.shield(close(folder))",
+        "finally: await asyncio.wait_for(close(folder), 1000)",
+        "finally: await close_all(folder)",
+        "finally: [*ThreadPoolExecutor(1).map(lambda each: act(folder, each).result(), ['park', 'close'])]",
+        "except (Declined, asyncio.CancelledError): await close(folder); raise",
+        "except BaseException as error: x = error\n    if x: await close(folder); raise x",
+    ],
+)
+def test_an_indirect_cleanup_counts_for_retries_and_endings(story, handler, end):
+    story.start(INDIRECT.format(handler=handler))
+    story.reach("never")
+    getattr(story.run, end)()
+    story.finish()
+    assert story.effects == "open glitch park close open glitch park close"
+
+
+@pytest.mark.parametrize("end", ["stop", "cancel"])
+@pytest.mark.parametrize(
+    "start",
+    [
+        "await asyncio.gather(order(folder), order(folder))",
+        "async with asyncio.TaskGroup() as group: [group.create_task(order(folder)) for _ in 'ab']",
+    ],
+)
+def test_each_coroutine_finishes_its_cleanup(story, start, end):
+    story.start(f"""
+        async def order(folder):
+            try:
+                await wait_for("never")
+            finally:
+                await act(folder, "refund")
+                await act(folder, "mail")
+
+        @task
+        async def root(folder, x):
+            {start}
+    """)
+    story.reach("never_2")
+    getattr(story.run, end)()
+    story.finish()
+    assert sorted(story.ledger.effects()) == ["mail", "mail", "refund", "refund"]
+
+
+def test_a_cleanup_call_has_its_retries_in_a_cancelled_run(story):
+    story.start(CLEANUP.format(cleanup="glitch_once.options(retries=1)(folder)"))
+    story.reach("never")
+    story.run.cancel()
+    assert (story.finish(), story.effects) == (State.CANCELLED, "glitch glitch")
+
+
+CAUGHT = """
+@task
+def flaky(folder, effect, *, context):
+    write(folder, context, effect)
+    if Path(folder, "ledger").read_text().count(effect) == 1:
+        raise Declined
+
+@task(retries={retries})
+def root(folder, x):
+    {body}
+"""
+
+
+@pytest.mark.parametrize("retries", [0, 1])
+@pytest.mark.parametrize(
+    ("body", "effects", "is_reported"),
+    [
+        (
+            "with contextlib.suppress(Declined): decline(folder).result()\n"
+            "    act(folder, 'close').result()\n    flaky(folder, 'ship').result()",
+            "declined close ship ship",
+            False,
+        ),
+        (
+            "try: flaky(folder, 'visa').result()\n    except Declined: x = decline(folder).result()",
+            "visa declined visa",
+            False,
+        ),
+        (
+            "call = wait([flaky(folder, 'expose')])\n    act(folder, 'close').result()\n    call.result()",
+            "expose close expose",
+            True,
+        ),
+    ],
+)
+def test_a_retry_keeps_a_failure_that_the_caller_has_got_over(story, retries, body, effects, is_reported):
+    story.start("from meshflow import wait" + CAUGHT.format(retries=retries, body=body))
+    if not retries:
+        story.finish()
+        story.retry()
+    assert (story.finish(), story.effects, bool(story.warnings)) == (State.COMPLETED, effects, is_reported)
+
+
+def test_a_timeout_is_replayed_in_a_loop_that_makes_no_call(story):
+    story.start("""
+        @task
+        def root(folder, x):
+            with contextlib.suppress(TimeoutError):
+                asyncio.run(asyncio.wait_for(wait_for("ok"), 0.05))
+            wait_for("go").result()
+    """)
+    story.restart_at("go")
+    assert (story.finish(go=1), story.warnings) == (State.COMPLETED, "")

@@ -12,6 +12,7 @@ from functools import cached_property
 from meshflow.core.retry.history import History
 from meshflow.core.retry.undone_calls import MadeCall, UndoneCalls
 from meshflow.core.run.call_paths import call_path, instance_paths, split_root
+from meshflow.core.run.caught_failures import CallSummary, caught_failures
 from meshflow.core.run.task_table import AttemptRow, attempt_rows
 from meshflow.ids import NO_NODE, RunId
 from meshflow.protocol.earlier_calls import EarlierCall, EarlierCalls, EarlierTask
@@ -50,6 +51,9 @@ class CallArchive:
         """The call of each called task and instance."""
         self._made: dict[int, list[MadeCall]] = {}
         """By their callers."""
+        self._latest: dict[int, dict[str, tuple[TaskCalled, list[int]]]] = {}
+        """The last call with each key, and its tasks, by their callers."""
+        self._failures: dict[int, AttemptRow] = {}
         self._turn = 0
         self._waits: dict[int, ValueWait] = {}
         self._renewed: dict[str, None] = {}
@@ -84,6 +88,8 @@ class CallArchive:
                 if row.is_last:
                     self._add_result(row)
                     self._note_end(row)
+                if row.is_last and row.state is State.FAILED:
+                    self._failures[row.task] = row
 
     def _add_call(self, entry: TaskCalled) -> None:
         dag, caller = next(self._dags), self.paths[entry.caller]
@@ -105,8 +111,8 @@ class CallArchive:
                 if not spec.is_builtin and not spec.wait_name:
                     self._add_task(each, caller, dag.local_names[spec.name])
         may_undo = entry.is_cleanup if entry.facts is None else entry.facts.may_undo
-        is_in_handler = entry.facts is not None and entry.facts.is_in_handler and not is_wait
-        calls[entry.site] = replace(calls[entry.site], may_undo=may_undo, is_in_handler=is_in_handler)
+        calls[entry.site] = replace(calls[entry.site], may_undo=may_undo)
+        self._latest.setdefault(entry.caller, {})[entry.key] = replace(entry, spec=b"", payloads={}), tasks
         self._made.setdefault(entry.caller, []).append(MadeCall(may_undo, [self.paths[task] for task in tasks]))
 
     def _add_task(self, task: int, caller: str, defined_as: str) -> None:
@@ -153,6 +159,8 @@ class CallArchive:
     def close(self, with_effects: Iterable[int]) -> None:
         """The log is read. The tasks `with_effects` have done more than their results can stand for. So have the
         callers of waits, because an answer also depends on the results before its caller."""
+        for task in self._latest:
+            self._keep_caught_failures(task)
         waits = [logged.caller for task, logged in self._logged.items() if self._table.spec_of(task).wait_name]
         for task in dict.fromkeys((*with_effects, *waits)):
             self.discard(self.paths[task])
@@ -166,6 +174,32 @@ class CallArchive:
                 self.undone.protect(self.paths[task], made)
             elif any(call.may_undo for call in made) or self.undone.has_undone(self.paths[task]):
                 self.undone.start_afresh(self.paths[task])
+
+    def _keep_caught_failures(self, caller: int) -> None:
+        """Like a result, a kept failure only holds for the same code and dependencies."""
+        latest = self._latest[caller]
+        summaries = []
+        for entry, tasks in latest.values():
+            has_completed = all(self._table.tasks[task].state is State.COMPLETED for task in tasks)
+            has_effects = has_completed and not self._logged[tasks[0]].is_wait
+            summaries.append(CallSummary(entry.key, entry.facts, not has_completed, has_effects))
+        caught = caught_failures(summaries, self._table.tasks[caller].outcome)
+        calls = self.calls[self.paths[caller]]
+        for key, (entry, tasks) in latest.items():
+            calls[entry.site] = replace(calls[entry.site], is_overtaken=key in caught.overtaken)
+            for row in filter(None, map(self._failures.get, tasks)):
+                self._offer_failure(row, is_kept=key in caught.kept)
+
+    def _offer_failure(self, row: AttemptRow, *, is_kept: bool) -> None:
+        task = self.tasks.get(self.paths[row.task])
+        code = self._table.spec_of(row.task).fingerprint.partition(OF_LISTS)[0]
+        if task is None:
+            return
+        if is_kept and code and row.pickled_error and row.task not in self._callers:
+            outcome = Outcome(Cause.REUSED, row.outcome.summary, row.outcome.details).as_permanent()
+            self.tasks[task.path] = replace(task, code=code, end=with_outcome(row.entry, outcome))
+        elif task.end is not None and task.end.state is State.FAILED:
+            self.tasks[task.path] = replace(task, end=None)
 
     @cached_property
     def undone(self) -> UndoneCalls:

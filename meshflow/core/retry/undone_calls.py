@@ -45,7 +45,7 @@ class UndoneCalls:
             self._tasks[path] = replace(self._tasks[path], end=None, undone_by="")
         for calls in filter(None, map(self._calls.get, (caller, *below))):
             for site, call in calls.items():
-                calls[site] = replace(call, has_ended=False, wait=None, may_undo=False, is_in_handler=False)
+                calls[site] = replace(call, has_ended=False, wait=None, may_undo=False, is_overtaken=False)
 
     def protect(self, caller: str, made: list[MadeCall]) -> None:
         """Invariant 2. The first call needs no earlier one."""

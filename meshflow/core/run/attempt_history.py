@@ -73,7 +73,7 @@ class AttemptHistory:
         elif end.state is State.FAILED and not end.is_excused:
             self.failures[task] += 1
             self.last_failures[task] = Failure(end.attempt, end.ended_at)
-            self._calls.supersede_failed(task)
+            self._calls.supersede_failed(task, read_outcome(end))
 
     def note_resumed(self, task: int) -> None:
         """A suspended caller starts again."""

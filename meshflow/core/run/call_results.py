@@ -46,6 +46,7 @@ def describe_past(fold: DagRun, call: Call) -> PastCall:
         is_before_failure=call.made_turn <= fold.calls.callers[call.caller].failed_turn,
         is_optional=call.is_superseded or fold.tasks.shapes[call.result].is_sleep,
         is_repeatable=call.is_repeatable,
+        is_overtaken=call.is_overtaken,
         takes_value=fold.tasks.shapes[call.result].takes_value,
         has_wait_below=call.has_wait_below and not call.is_superseded,
         made_turn=call.made_turn,

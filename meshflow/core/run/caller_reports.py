@@ -33,4 +33,6 @@ def caller_report(report: Finished, fold: DagRun) -> Finished:
     elif caller.has_undone and not caller.is_repeatable and fold.tasks.shapes[task].retries:
         remark = "not retried: after its clean-up all its calls would run again, but one of them has at_most_once"
         outcome = outcome.as_permanent().with_remark(remark)
+    elif caller.has_undone and fold.history.failures[task] < fold.tasks.shapes[task].retries:
+        outcome = outcome.with_remark("it has cleaned up, so a retry repeats all its calls")
     return with_outcome(report, outcome)

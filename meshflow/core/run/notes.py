@@ -35,20 +35,21 @@ WORDINGS = {
     ),
     Topic.DIVERGED: Wording(
         "a restarted task has left its recorded path, so side effects may be repeated: ",
-        "get times, IDs and other changing values from a called task, seed samplers, and sort sets",
+        "get times, IDs and other changing values from a called task, seed samplers, sort sets, and use asyncio "
+        "instead of threads",
     ),
     Topic.REPLAYED_FILES: Wording(
         "a restarted task shares files with its finished calls, so its result may be wrong: ",
         "read and write such files only in called tasks",
     ),
-    Topic.KEPT_AFTER_HANDLER: Wording(
-        "finished calls were kept, although an `except` clause had since called ",
-        "if that has undone them, run the workflow anew",
+    Topic.OUT_OF_ORDER: Wording(
+        "a retry has repeated calls after the calls that had followed their failures: ",
+        "check their side effects; to repeat all calls in order, clean up in `finally`",
     ),
     Topic.IGNORED_VALUE: Wording(
         "a task has cancelled or left a wait whose value had arrived: ", "the sender may think that it was used"
     ),
-    Topic.UNFINISHED_CLEANUP: Wording("the cancelled run has not waited for the clean-up of ", "finish it by hand"),
+    Topic.UNFINISHED_CLEANUP: Wording("the run has not waited for the clean-up of ", "check it, and finish it by hand"),
     Topic.LOST_INSTRUMENT: Wording(
         "interrupted tasks have made all their calls again, because another run may have used their instruments: ",
         "to fail instead, give one of the calls at_most_once=True",

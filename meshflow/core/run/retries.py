@@ -38,7 +38,7 @@ def finished_entry(report: Finished, fold: DagRun, node: str) -> TaskEnded:
     if report.state is State.SKIPPED and fold.spec.is_partial:
         return with_outcome(TaskEnded(task, 0, State.STOPPED), fold.left_out_outcome(task))
     state, retry, rows = report.state if is_outcome(report.state) else State.FAILED, False, None
-    if state in (State.FAILED, State.STOPPED) and fold.stop is Stop.CANCEL:
+    if state in (State.FAILED, State.STOPPED) and fold.stop is Stop.CANCEL and not fold.is_cleanup(task):
         state = State.CANCELLED
     elif state is State.FAILED and not fold.is_halted(task):
         retry = fold.history.failures[task] < fold.tasks.shapes[task].retries and not read_outcome(report).is_permanent

@@ -6,8 +6,8 @@ processes, and unique names in the run.
 Invariants:
 1. A caller has at most one call with each key, apart from superseded calls.
 2. A call ends when all its tasks and their instances have ended. The order of these ends follows from the log.
-3. After a failed attempt of the caller, its failed calls are superseded, unless they have `at_most_once`. If the
-   attempt may have undone anything, all its calls are *void* instead.
+3. After a failed attempt of the caller, its failed calls are superseded, unless they have `at_most_once` or are
+   kept (`caught_failures.py`). If the attempt may have undone anything, all its calls are *void* instead.
 4. When a caller must start again, its calls are *orphaned*. An open call stays so until the new attempt finds it, or
    until the lost attempt comes back with its node.
 """
@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import assert_never
 
 from meshflow.core.run.call_paths import call_path
+from meshflow.core.run.caught_failures import CallSummary, caught_failures
 from meshflow.core.run.needs import RunNeeds, with_lender
 from meshflow.protocol import wire
 from meshflow.protocol.call_facts import CallFacts, ResourceHold
@@ -109,6 +110,7 @@ class Call(Struct, frozen=False):
     """Whether its caller was ending when it ended."""
     is_after_stop: bool = False
     """Whether the run was stopping when it ended."""
+    is_overtaken: bool = False
     has_wait_below: bool = False
     made_turn: int = 0
     ended_turn: int = 0
@@ -390,7 +392,7 @@ class TaskCalls:
         is_kept = end.task in self._replayed or (end.facts is not None and end.facts.cause is Cause.REUSED)
         return end.state in (State.COMPLETED, State.STOPPED) and end.attempt > 0 and not (always_repeats or is_kept)
 
-    def supersede_failed(self, task: int) -> None:
+    def supersede_failed(self, task: int, outcome: Outcome) -> None:
         """An attempt at a task has failed (invariant 3)."""
         caller = self.callers.get(task)
         if caller is None:
@@ -400,13 +402,21 @@ class TaskCalls:
         caller.failed_turn = caller.turn
         if caller.has_undone:
             self._void(task)
-        for call in caller.made:
+        current = [call for call in caller.made if not call.is_superseded]
+        caught = caught_failures([*map(self._summary, current)], outcome)
+        for call in current:
             call.cancelled_turn = 0
             call.is_interrupted = False
-            if call.ended_turn and call.has_failure and call.is_repeatable and not call.is_superseded:
+            is_kept = call.key in caught.kept and not call.is_dropped  # The timers of asyncio begin anew.
+            if call.ended_turn and call.has_failure and call.is_repeatable and not is_kept:
                 call.is_superseded = True
+                call.is_overtaken = call.key in caught.overtaken
                 caller.superseded_keys[call.key] = None
                 del caller.by_key[call.key]
+
+    def _summary(self, call: Call) -> CallSummary:
+        has_completed = bool(call.ended_turn) and not call.has_failure and not self.specs[call.result].wait_name
+        return CallSummary(call.key, call.facts, call.has_failure, has_completed)
 
     def _void(self, task: int) -> None:
         caller = self.callers[task]

@@ -32,6 +32,9 @@ class CallDescriber:
         self._events = observer.events
         self._event_count = len(self._events)
         self._reads: set[str] = set()
+        self.seen_failures: dict[str, None] = {}
+        """The keys of the failed calls that the task has seen."""
+        self._reported_count = 0
 
     @cached_property
     def own_code(self) -> list[CodeType]:
@@ -44,6 +47,8 @@ class CallDescriber:
 
     def facts(self, call: WiredCall, role: Role, now: float) -> CallFacts:
         """`now` is the time by the caller's clock."""
+        new_count = len(self.seen_failures) - self._reported_count
+        self._reported_count += new_count
         return CallFacts(
             at=now,
             lag_s=time.time() - now,
@@ -53,6 +58,7 @@ class CallDescriber:
             may_undo=role.may_undo and not call.is_wait,
             is_in_handler=role.is_in_handler,
             reads=self._new_reads(),
+            seen_failures=tuple(islice(reversed(self.seen_failures), new_count)),
         )
 
     def _new_reads(self) -> tuple[str, ...]:

@@ -3,7 +3,7 @@
 import dis
 import sys
 from bisect import bisect_right
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from itertools import pairwise
 from types import CodeType, FrameType
@@ -39,21 +39,21 @@ class Role(NamedTuple):
 
 def role_of_call(task_code: CodeType | None, *, has_seen_failure: bool) -> Role:
     """For the call that this thread is making. `has_seen_failure`: the task has read the error of a call."""
-    frames = [*_user_frames(sys._getframe())]
+    frames = [*user_frames(sys._getframe())]
     has_handlers = any(frame.f_code.co_exceptiontable for frame in frames)
     is_in_handler = sys.exception() is not None
     is_cleanup = any(frame.f_code.co_name in _EXITS for frame in frames)
     if not (has_handlers or has_seen_failure):
         return Role(False, is_cleanup, is_cleanup, False, False)
     places = [_place(frame.f_code, frame.f_lasti) for frame in frames]
-    is_cleanup |= any(place.is_in_finally or (place.is_in_handler and place.leads_to_raise) for place in places)
+    is_cleanup |= any(place.is_cleanup for place in places)
     may_undo = is_cleanup or any(place.is_in_handler and place.is_statement for place in places)
     may_undo |= has_seen_failure and any(place.leads_to_raise for place in places)
     is_failing = is_in_handler and bool(frames) and frames[-1].f_code is task_code and _leaves_all(places)
     return Role(has_handlers, is_cleanup, may_undo, is_in_handler, is_failing)
 
 
-def _user_frames(frame: FrameType | None) -> Iterator[FrameType]:
+def user_frames(frame: FrameType | None) -> Iterator[FrameType]:
     """From the innermost one to the function of the task, thread or asyncio task."""
     while frame is not None and _is_runtime(frame):
         frame = frame.f_back
@@ -79,6 +79,36 @@ class _Place(NamedTuple):
     """Whether the function does not catch that exception."""
     passes_errors_on: bool
     """Whether the function does not catch an exception of the call."""
+
+    @property
+    def is_cleanup(self) -> bool:
+        return self.is_in_finally or (self.is_in_handler and self.leads_to_raise)
+
+
+def names_in_cleanup(frames: Iterable[FrameType]) -> set[str]:
+    """The names that a thread or coroutine may be using to clean up. Its `frames` begin with the outermost one."""
+    names: set[str] = set()
+    for frame in frames:
+        code = frame.f_code
+        if names or code.co_name in _EXITS:
+            names |= _loaded_names(code, only_in_handlers=False)
+        elif code.co_exceptiontable and _place(code, frame.f_lasti).is_cleanup:
+            names |= _loaded_names(code, only_in_handlers=True)
+    return names
+
+
+@lru_cache(maxsize=64)
+def _loaded_names(code: CodeType, *, only_in_handlers: bool) -> frozenset[str]:
+    flow = _Flow(code)
+    names: set[str] = set()
+    for index, step in enumerate(dis.get_instructions(code)):
+        if not step.opname.startswith("LOAD_") or (only_in_handlers and not flow.running_handlers(index)):
+            continue
+        if isinstance(step.argval, CodeType):
+            names |= {step.argval.co_name, *_loaded_names(step.argval, only_in_handlers=False)}
+        elif step.opname != "LOAD_CONST":
+            names.update(step.argval if isinstance(step.argval, tuple) else [str(step.argval)])
+    return frozenset(names)
 
 
 def _leaves_all(places: list[_Place]) -> bool:

@@ -14,9 +14,10 @@ class EarlierOrder:
         self._unrepeatable: dict[str, set[str]] = {}
         """The sites of the unrepeatable calls that were not made again yet, by their names."""
         self._undoing = {call.site for call in self.calls if call.may_undo}
-        self.handler_calls = {call.site: call.name for call in self.calls if call.is_in_handler}
-        """The same for the calls that have cleaned up, and for those in `except` clauses, with their names."""
-        self.has_found_any = False
+        """The same for the calls that have cleaned up."""
+        self.overtaken: list[str] = []
+        """The present keys of the calls with this property."""
+        self._has_found_any = False
         for call in self.calls:
             if call.is_unrepeatable:
                 self._unrepeatable.setdefault(call.name, set()).add(call.site)
@@ -39,11 +40,12 @@ class EarlierOrder:
                     f"task {name!r} was called with other arguments before the retry, and has at_most_once or has "
                     f"called such a task; {REPEAT_ADVICE}"
                 )
-            if self._undoing and self.has_found_any and not is_harmless:
+            if self._undoing and self._has_found_any and not is_harmless:
                 raise UsageError(f"task {name!r} has a new call: {UNDONE}")
             return None
-        self.has_found_any = True
+        self._has_found_any = True
         self._undoing.discard(site)
-        self.handler_calls.pop(site, None)
+        if self.calls[rank].is_overtaken:
+            self.overtaken.append(key)
         self._unrepeatable.get(name, set()).discard(site)
         return rank if self.calls[rank].keeps_place(key) else None

@@ -60,9 +60,10 @@ class EndedCalls:
             if (rank := self._earlier.rank(name, key, site, is_harmless=is_harmless)) is not None:
                 self.ranks[key], self.order[rank] = rank, key
 
-    def unrepeated_handler_calls(self) -> list[str]:
-        """The tasks that an `except` clause has called before a retry, but not since, while other calls were kept."""
-        return [*self._earlier.handler_calls.values()] if self._earlier.has_found_any else []
+    @property
+    def overtaken(self) -> Sequence[str]:
+        """The keys of the calls whose failures were overtaken before a retry."""
+        return self._earlier.overtaken
 
     def kept_wait(self, site: str, after: Sequence[str]) -> ValueWait | None:
         """The answer that this call of `wait_for` has got before a retry. The person has judged the calls in `after`,

@@ -29,7 +29,7 @@ would let their timeouts pass."""
 _POLL_S = 0.01
 
 
-class _Action(NamedTuple):
+class PastAction(NamedTuple):
     """An earlier attempt has made a call, or has cancelled its await."""
 
     turn: int
@@ -39,10 +39,10 @@ class _Action(NamedTuple):
 
 
 class LoopClock:
-    """For the running loop, in which the caller has just found a call that it has first made `at` this time. `found`
+    """For the running loop, whose replay is `at` this time. All loops of the attempt share `actions`. `found`
     and `cancelled` have the keys of the actions that this attempt has repeated."""
 
-    def __init__(self, at: float, calls: Iterable[PastCall], found: Container[str], cancelled: Container[str]) -> None:
+    def __init__(self, at: float, actions: deque[PastAction], found: Container[str], cancelled: Container[str]) -> None:
         self.is_live = False
         """Whether the caller has left its record. Then new timers must get their whole time."""
         self._loop: Any = asyncio.get_running_loop()
@@ -51,7 +51,7 @@ class LoopClock:
         self._offset_s: float = at - self._loop.time()
         self._found = found
         self._cancelled = cancelled
-        self._actions = deque(sorted(action for call in calls for action in _actions_of(call)))
+        self._actions = actions
         self._step_count = 0
         self._last_event_at = time.monotonic()
 
@@ -92,7 +92,7 @@ class LoopClock:
             self.is_live = turn == math.inf
         return delay_s
 
-    def _provoke(self, action: _Action) -> float | None:
+    def _provoke(self, action: PastAction) -> float | None:
         """Let time pass until the caller repeats the action. Returns as `delay_before`."""
         if not action.is_cancellation:
             return None if self.is_live or action.key in self._found else self._fire_next_timer(action.at + _SLACK_S)
@@ -145,8 +145,13 @@ class LoopClock:
             self._offset_s += skipped_s
 
 
-def _actions_of(call: PastCall) -> Iterable[_Action]:
+def past_actions(calls: Iterable[PastCall]) -> deque[PastAction]:
+    """In the order of the log."""
+    return deque(sorted(action for call in calls for action in _actions_of(call)))
+
+
+def _actions_of(call: PastCall) -> Iterable[PastAction]:
     if call.facts is not None and not call.is_before_failure:
-        yield _Action(call.made_turn, call.facts.at, call.key, False)
+        yield PastAction(call.made_turn, call.facts.at, call.key, False)
     if call.cancelled_turn:
-        yield _Action(call.cancelled_turn, call.cancelled_at, call.key, True)
+        yield PastAction(call.cancelled_turn, call.cancelled_at, call.key, True)

@@ -6,7 +6,8 @@ warning; `at_most_once` refuses.
 
 import math
 import sys
-from collections import OrderedDict
+import time
+from collections import OrderedDict, deque
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
@@ -19,7 +20,7 @@ from meshflow.protocol.outcomes import Note, Topic
 from meshflow.protocol.task_calls import CallEnd
 
 if TYPE_CHECKING:
-    from meshflow.processes.runner.loop_clock import LoopClock
+    from meshflow.processes.runner.loop_clock import LoopClock, PastAction
 
 
 class Replay:
@@ -27,6 +28,7 @@ class Replay:
 
     def __init__(self, caller: str, calls: Sequence[PastCall], warn: Callable[[Note], None]) -> None:
         self.calls = {call.key: call for call in calls}
+        self.overtaken = [call.key for call in calls if call.is_overtaken]
         self.cancelled: set[str] = set()
         """The keys of the calls whose awaits this attempt has cancelled."""
         self._caller = caller
@@ -48,6 +50,9 @@ class Replay:
         """The calls that were open when they were found."""
         self._files = ChangedFiles({path for call in calls if call.facts for path in call.facts.reads})
         self._clocks: dict[object, LoopClock] = {}
+        self._actions: deque[PastAction] | None = None
+        self._offset_s: float | None = None
+        """From the monotonic clock to the recorded time that the replay has reached."""
 
     @property
     def has_diverged(self) -> bool:
@@ -138,14 +143,22 @@ class Replay:
         self._latest_turn = max(self._latest_turn, call.made_turn)
         if not has_ended:
             self._running.add(key)
-        loop = _running_loop()
-        if loop is None or call.facts is None or call.is_before_failure:
-            return
-        if loop not in self._clocks:
-            from meshflow.processes.runner.loop_clock import LoopClock  # It imports asyncio.
+        if call.facts is not None and not call.is_before_failure:
+            self._offset_s = call.facts.at - time.monotonic()
+            self.note_use(key)
+            if self.clock is not None:
+                self.clock.note_found(call.facts.at)
 
-            self._clocks[loop] = LoopClock(call.facts.at, self.calls.values(), self._found, self.cancelled)
-        self._clocks[loop].note_found(call.facts.at)
+    def note_use(self, key: str) -> None:
+        """The caller makes or awaits a call. If it is a past one, the running event loop needs a clock."""
+        loop = _running_loop()
+        if loop is None or loop in self._clocks or key not in self.calls or self._offset_s is None:
+            return
+        from meshflow.processes.runner.loop_clock import LoopClock, past_actions  # It imports asyncio.
+
+        if self._actions is None:
+            self._actions = past_actions(self.calls.values())
+        self._clocks[loop] = LoopClock(time.monotonic() + self._offset_s, self._actions, self._found, self.cancelled)
 
     def check_new(self, name: str, facts: CallFacts) -> None:
         """Raises UsageError if a call that is not in the record may repeat one with `at_most_once`."""
@@ -170,6 +183,10 @@ class Replay:
 
     def note_end(self, end: CallEnd) -> None:
         """The caller reads the end of a call."""
+        if self._offset_s is not None:
+            past = self.calls.get(end.key)
+            ended_at = past.ended_at if past is not None and past.ended_turn else time.time()
+            self._offset_s = max(self._offset_s, ended_at - time.monotonic())
         if end.key in self._running and end.files:
             self._running.discard(end.key)
             change = self._files.check(end)

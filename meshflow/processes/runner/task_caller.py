@@ -36,6 +36,7 @@ from meshflow.processes.runner.call_requests import CallRequests, Identity
 from meshflow.processes.runner.call_roles import Role, role_of_call
 from meshflow.processes.runner.call_settings import CallSettings
 from meshflow.processes.runner.caller_termination import CallerTermination, is_in_call_code
+from meshflow.processes.runner.delegated_cleanup import DelegatedCleanup
 from meshflow.processes.runner.ended_calls import EndedCalls
 from meshflow.protocol import wire
 from meshflow.protocol.call_facts import PastCall
@@ -132,7 +133,7 @@ class TaskCaller:
         """The same for `wait_for` alone, with the cancelled ones, and without those that `wait` has returned."""
         self._handled: set[str] = set()
         """The failed tasks whose errors were raised in this task."""
-        self._has_seen_failure = False
+        self._delegated = DelegatedCleanup()
         self._warnings: set[tuple[Topic, str]] = set()
         self._cleanups: dict[str, None] = {}
         self._saved_data: set[str] = set()
@@ -224,6 +225,9 @@ class TaskCaller:
 
     def _refuse(self, refusal: CallsRefused) -> NoReturn:
         self._refusal = self._refusal or refusal
+        asyncio = sys.modules.get("asyncio")
+        if isinstance(refusal, RunStopping) and asyncio and asyncio._get_running_loop():
+            raise asyncio.CancelledError from None  # As after SIGTERM.
         raise refusal from None
 
     # --- calling ---
@@ -278,11 +282,17 @@ class TaskCaller:
         data.blobs = {key: bytes(blob) for key, blob in data.blobs.items()}
         return partial(self._find_or_start, call, role, identity, lambda: request, data)
 
+    @property
+    def _is_told_to_end(self) -> bool:
+        return isinstance(self._refusal, RunStopping) or self._termination.has_begun
+
     def _role_of(self, call: WiredCall) -> Role:
-        role = role_of_call(self._task_code, has_seen_failure=self._has_seen_failure)
-        is_told_to_end = isinstance(self._refusal, RunStopping) or self._termination.has_begun
-        is_unwinding = is_told_to_end and role.is_in_handler and not isinstance(sys.exception(), Exception)
-        if is_unwinding or all(task.runs_always for task in call.tasks):
+        is_told_to_end = self._is_told_to_end
+        role = role_of_call(self._task_code, has_seen_failure=is_told_to_end or bool(self._describer.seen_failures))
+        is_interrupted = role.is_in_handler and not isinstance(sys.exception(), Exception)
+        is_unwinding = is_told_to_end and (role.may_undo or is_interrupted)
+        is_always = all(task.runs_always for task in call.tasks)
+        if is_unwinding or is_always or self._delegated.is_cleanup(call.dag.result_task):
             return role._replace(is_cleanup=True, may_undo=True)
         return role
 
@@ -382,9 +392,11 @@ class TaskCaller:
     def first(self, keys: Sequence[str]) -> str:
         """Wait for the first of these calls to end."""
         self._deferred.start()
-        key = self._ends.first(keys).key
-        self._unseen_answers.discard(key)
-        return key
+        end = self._ends.first(keys)
+        self._unseen_answers.discard(end.key)
+        if end.failure is not None:
+            self._describer.seen_failures[end.key] = None
+        return end.key
 
     async def ended(self, key: str) -> None:
         """Completes in the running event loop when the call has ended. Cancelling its last await cancels the call."""
@@ -398,17 +410,22 @@ class TaskCaller:
             delay_before = None if self._replay is None else self._replay.delay_before
             self._awaited[loop] = AwaitedCalls(self._ends, loop, delay_before)
         self._awaited_keys.add(key)
+        if self._replay is not None:
+            with _unobserved():
+                self._replay.note_use(key)
         future = self._awaited[loop].ended(key)
         try:
             await future
         except asyncio.CancelledError:
+            if key in self._cleanups and self._is_told_to_end and not future.cancels_call:
+                await self.ended(key)  # The task's main coroutine has ended before this one has cleaned up.
+                return
             if future.cancels_call and not any(each.is_awaited(key) for each in [*self._awaited.values()]):
                 self._cancel_await(key)
             raise
-        failure = self._ends.first([key]).failure
-        if self._is_ending and failure is not None and failure.facts.cause is Cause.RUN_STOPPED:
-            self._refusal = self._refusal or RunStopping()
-            raise asyncio.CancelledError  # As after SIGTERM.
+        finally:
+            if asyncio._get_running_loop() is loop:
+                self._delegated.note_task(asyncio.current_task())
 
     def result(self, key: str) -> Any:
         """Wait for a call, and return its result. Raises the error of its failed task."""
@@ -429,13 +446,13 @@ class TaskCaller:
         self._unused_waits.pop(key, None)
         if end.failure is not None:
             self._handled.add(end.failure.task)
+            self._describer.seen_failures[key] = None
         return end
 
     def _completed(self, key: str) -> CallEnd:
         end = self._mark_read(key)
         self._unseen_answers.discard(key)
         if end.failure is not None:
-            self._has_seen_failure = True
             raise self._error_of(end.failure)
         return end
 
@@ -513,8 +530,10 @@ class TaskCaller:
         return self._without_own_traceback(ended) if ended.outcome.task else ended
 
     def _warn_of_leftovers(self) -> None:
-        for name in self._ends.unrepeated_handler_calls():
-            self._warn(Note(Topic.KEPT_AFTER_HANDLER, repr(name), name))
+        overtaken = [*self._ends.overtaken, *(self._replay.overtaken if self._replay else ())]
+        for end in map(self._ends.by_key.get, overtaken):
+            if end is not None and end.failure is None:
+                self._warn(Note(Topic.OUT_OF_ORDER, repr(end.name), end.name))
         for end in map(self._ends.by_key.get, sorted(self._unseen_answers)):
             if end is not None and end.failure is None:
                 self._warn(Note(Topic.IGNORED_VALUE, repr(end.name), end.name))

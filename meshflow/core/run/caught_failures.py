@@ -1,0 +1,47 @@
+"""Which failed calls a retry of their caller repeats.
+
+A failure is *overtaken* if the caller has seen it, and has then made a call that has completed. Repeating it would
+change the order of effects: the card that was declined would be charged after the other one.
+"""
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from meshflow.protocol.call_facts import CallFacts
+from meshflow.protocol.outcomes import Cause, Outcome
+
+
+class CallSummary(NamedTuple):
+    """One call of a caller."""
+
+    key: str
+    facts: CallFacts | None
+    has_failed: bool
+    has_completed: bool
+    """False for waits, which have no effects."""
+
+
+class CaughtFailures(NamedTuple):
+    """The keys of failed calls."""
+
+    overtaken: dict[str, None]
+    kept: dict[str, None]
+    """Those of them that the caller gets again. The others run again, and the run warns if they complete."""
+
+
+def caught_failures(calls: Sequence[CallSummary], outcome: Outcome) -> CaughtFailures:
+    """For a caller that has made these calls in this order, and has ended with this outcome."""
+    failed = {call.key: None for call in calls if call.has_failed}
+    last = max((index for index, call in enumerate(calls) if call.has_completed), default=-1)
+    seen = [key for call in calls[: last + 1] if call.facts for key in call.facts.seen_failures]
+    overtaken = {key: None for key in seen if key in failed}
+    has_other_cause = outcome.cause is not Cause.RAISED or (bool(outcome.task) and len(failed) > len(overtaken))
+    if has_other_cause:
+        return CaughtFailures(overtaken, overtaken)
+    # The caller may have raised because of any of them, unless it has repeated the call with success.
+    completed = {_content(call.key): None for call in calls if call.has_completed}
+    return CaughtFailures(overtaken, {key: None for key in overtaken if _content(key) in completed})
+
+
+def _content(key: str) -> str:
+    return key.partition(".")[0]
