@@ -70,11 +70,16 @@ _NOTE_STARTS = {
     Topic.OLD_VERSIONS: "note: replaced files take room in ",
     Topic.DIVERGED: "note: a restarted task has left its recorded path, so side effects may be repeated: ",
     Topic.REPLAYED_FILES: "note: a restarted task shares files with its finished calls, so its result may be wrong: ",
+    Topic.OLD_REPLAY: "note: callers have restarted on nodes of version 0.4.0: ",
     Topic.OUT_OF_ORDER: "note: a retry has repeated calls after the calls that had followed their failures: ",
     Topic.IGNORED_VALUE: "note: a task has cancelled or left a wait whose value had arrived: ",
     Topic.UNFINISHED_CLEANUP: "note: the run has not waited for the clean-up of ",
-    Topic.LOST_INSTRUMENT: "note: interrupted tasks have made all their calls again, because another run may have used their instruments: ",
-    Topic.NO_CLEANUP: "note: interrupted tasks may not have cleaned up, because another run may have used their instruments: ",
+    Topic.LOST_INSTRUMENT: (
+        "note: interrupted tasks have made all their calls again, because another run may have used their instruments: "
+    ),
+    Topic.NO_CLEANUP: (
+        "note: interrupted tasks may not have cleaned up, because another run may have used their instruments: "
+    ),
     Topic.BLOCKED_CLEANUP: "note: a deadlock has kept these tasks from cleaning up: ",
 }
 _ANY_NOTE_START = tuple(_NOTE_STARTS.values())

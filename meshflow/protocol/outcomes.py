@@ -131,6 +131,7 @@ class Topic(Enum):
     REPEATED_DAGS = "repeated_dags"
     DIVERGED = "diverged"
     REPLAYED_FILES = "replayed_files"
+    OLD_REPLAY = "old_replay"
     OUT_OF_ORDER = "out_of_order"
     IGNORED_VALUE = "ignored_value"
     UNFINISHED_CLEANUP = "unfinished_cleanup"

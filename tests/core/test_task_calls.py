@@ -115,6 +115,21 @@ def test_no_call_is_logged_that_is_invalid():
     assert run.fold.total_count == 3
 
 
+def test_a_restarted_caller_avoids_nodes_of_the_previous_release_or_is_reported():
+    run = Calling()
+    run.driven.dispatcher.set_members([member(ANN, build=BUILD - 1), member(BOB, build=BUILD)])
+    assert run.owner.placement.allows(0, ANN)
+    run.start_all()
+    run.ask(0, ReadEnds(0))
+    run.ask(0, call("x"))
+    run.owner.liveness.node_gone(ANN)
+    assert [run.owner.placement.allows(0, node) for node in (ANN, BOB)] == [False, True]
+    assert "0.4.0" not in run.fold.final_entry().reason
+    run.start_all()
+    run.ask(0, ReadEnds(0))
+    assert "0.4.0" in run.fold.final_entry().reason
+
+
 def _act(run, draw, key):
     task, chance = draw.choice([*run.fold.started_on]), draw.random()
     earlier = [*run.fold.calls.callers[task].by_key] if task in run.fold.calls.callers else []

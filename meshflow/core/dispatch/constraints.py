@@ -69,6 +69,8 @@ class Constraints(NamedTuple):
     """The folders of its run, with the hosts to which they were bound."""
     without_folders: tuple[NodeId, ...] = ()
     """The nodes that are known to need these hosts."""
+    prefers_newest: bool = False
+    """Whether it is a restarted caller, which older versions replay less exactly."""
 
     def unserved_folder(self, members: Collection[Member]) -> str:
         """One of the `folders` whose host is down or draining; empty: there is none."""
@@ -129,6 +131,8 @@ def match(constraints: Constraints, members: Sequence[Member]) -> Match:
     able = prefer(lambda each: each.ailment not in harmless, Mismatch.UNHEALTHY)
     if packages := constraints.packages:
         able = prefer(lambda each: packages.grade(each.id), Mismatch.PACKAGES, packages.worst_allowed(members))
+    if constraints.prefers_newest:
+        able = prefer(lambda each: -each.build, Mismatch.PACKAGES)
     if penalties := dict(constraints.avoided):
         able = prefer(lambda each: penalties.get(each.id, 0) + penalties.get(each.host, 0), Mismatch.AVOIDED)
     if exclusions := constraints.exclusions:

@@ -33,7 +33,7 @@ from meshflow.protocol.noted_adapter import (
     CallFound,
     as_noted,
 )
-from meshflow.protocol.outcomes import Cause, Outcome
+from meshflow.protocol.outcomes import Cause, Note, Outcome, Topic
 from meshflow.protocol.structs import replace
 from meshflow.protocol.task_calls import (
     AWAIT_CALLS,
@@ -53,6 +53,7 @@ from meshflow.protocol.task_calls import (
 
 _ANSWER_BYTES = 1024 * 1024
 _PAST_CALLS = 1000
+_BUILD_WITHOUT_FACTS = 10
 _UNASKED_BYTES = 4096
 """Results up to this size are sent with their ends, which saves a round trip."""
 
@@ -76,6 +77,7 @@ class CallHandler:
         self._diverged: dict[int, int] = {}
         """For each caller, the last restart after which it has made a call that no earlier attempt had made."""
         self._scheduler, self._attempts, self._fold = scheduler, attempts, scheduler.fold
+        self._dispatcher = dispatcher
         self.endings = CallEndings(scheduler, attempts)
         self._loans = Loans(scheduler, attempts, self.endings, dispatcher)
         self._admission = CallAdmission(scheduler.fold, self._loans, settings)
@@ -90,6 +92,8 @@ class CallHandler:
             if may_hold and not self._loans.begin_hold(task, str(signal.arguments.get(INSTRUMENTS, ""))):
                 return
             caller = self._fold.calls.callers.get(task) or Caller()
+            if caller.restarts and signal.action != AWAIT_CALLS and request == ReadEnds(0):
+                self._warn_of_old_node(sender)
             if caller.restarts and (signal.action == AWAIT_CALLS or isinstance(request, StartCall)):
                 self.endings.caught_up[task] = self._fold.attempts[task]
             if signal.action == AWAIT_CALLS and isinstance(request, ReadEnds) and request.start >= len(caller.ended):
@@ -98,6 +102,11 @@ class CallHandler:
                 self._answer(sender, signal.key, self._perform(request, task, caller))
         except MeshflowError as refusal:
             self._scheduler.log.add(then=[Send(sender, SignalAnswer(signal.key, None, str(refusal)))])
+
+    def _warn_of_old_node(self, node: NodeId) -> None:
+        member = self._dispatcher.members.get(node)
+        if member is not None and member.build == _BUILD_WITHOUT_FACTS:
+            self._scheduler.record(as_noted(Note(Topic.OLD_REPLAY, member.name, member.name)))
 
     def blocked_on(self, task: int) -> tuple[str, ...] | None:
         """The keys of the calls on which a caller is blocked. Empty: they are unknown. None: it is not blocked."""

@@ -30,13 +30,13 @@ class TaskPlacement:
     @property
     def differs_by_task(self) -> bool:
         """Whether tasks with equal options may have different constraints."""
-        if self.folders and self.folders.has_returns:
+        if self._fold.calls.callers or (self.folders and self.folders.has_returns):
             return True
         return bool(self._fold.needs.own or self.probes.examined or self._histories or self.faults.revision)
 
     def signature(self, task: int) -> object:
         """Tasks with the same signature have the same constraints, which take much longer to compute."""
-        is_special = task in self._histories or task in self.probes.examined
+        is_special = task in self._histories or task in self.probes.examined or task in self._fold.calls.callers
         spec = self._fold.tasks.shapes[task]
         return task if is_special else (spec, self._fold.needs.of(task, spec), self._kind(task))
 
@@ -48,6 +48,8 @@ class TaskPlacement:
         if task in self._histories:
             avoided = self.faults.avoided(self._kind(task), history := self._histories[task])
             found = found._replace(avoided=self.folders.after_failure(avoided, history) if self.folders else avoided)
+        if task in self._fold.calls.callers:
+            found = found._replace(prefers_newest=True)
         if self.faults.revision:
             found = found._replace(exclusions=self.faults.exclusions(self._kind(task)))
         return found

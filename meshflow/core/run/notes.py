@@ -42,6 +42,10 @@ WORDINGS = {
         "a restarted task shares files with its finished calls, so its result may be wrong: ",
         "read and write such files only in called tasks",
     ),
+    Topic.OLD_REPLAY: Wording(
+        "callers have restarted on nodes of version 0.4.0: ",
+        "these may repeat calls and forget timeouts, so check the side effects, and upgrade the nodes",
+    ),
     Topic.OUT_OF_ORDER: Wording(
         "a retry has repeated calls after the calls that had followed their failures: ",
         "check their side effects; to repeat all calls in order, clean up in `finally`",
