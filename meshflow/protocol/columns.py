@@ -39,6 +39,8 @@ def to_columns(cls: type[Row], values: Sequence[Row]) -> list[object]:
         refuse(f"a tuple of {cls.__name__}", values)
     if not values:
         return []
+    if len(values) == 1:  # as in most calls of tasks
+        return [1, *[[cell] for cell in values[0]]]
     cells = list(chain.from_iterable(values))
     columns = [_compress_column(name, cells[index :: len(cls._fields)]) for index, name in enumerate(cls._fields)]
     if all(len(each) == 1 for each in columns):
@@ -118,6 +120,8 @@ def _assemble(cls: type[Row], count: int, columns: Sequence[Sequence[object]]) -
     if cls is TaskSpec and count >= MANY:
         names = columns[0] if len(columns[0]) == count else [*columns[0]] * count
         return cast(Sequence[Row], Tasks(cast(list[str], names), _shapes(count, columns[1:])))
+    if count == 1:
+        return (tuple.__new__(cls, map(itemgetter(0), columns)),)
     cells = [each if len(each) == count else repeat(each[0], count) for each in columns]
     return tuple(map(tuple.__new__, repeat(cls), zip(*cells, strict=True)))
 

@@ -7,9 +7,8 @@ from meshflow.core.owner.loans import Loans
 from meshflow.core.owner.owner_settings import OwnerSettings
 from meshflow.core.run.dagrun import DagRun
 from meshflow.core.run.holders import may_have_instrument
-from meshflow.core.run.task_calls import Caller
+from meshflow.core.run.task_calls import Caller, decode_spec
 from meshflow.errors import PeerError, UsageError
-from meshflow.protocol import wire
 from meshflow.protocol.graph import DagSpec, TaskSpec, check
 from meshflow.protocol.job_adapter import write_loans
 from meshflow.protocol.limits import limit_of
@@ -35,7 +34,7 @@ class CallAdmission:
         Raises:
             MeshflowError: the call is refused.
         """
-        fold, spec = self._fold, wire.decode(DagSpec, request.spec)
+        fold, spec = self._fold, decode_spec(request.spec)
         own = _checked_tasks(request, spec, caller)
         is_cleanup = request.is_cleanup or all(each.always for each in own)
         is_cleanup |= fold.tasks.shapes[task].always or task in fold.calls.cleanups

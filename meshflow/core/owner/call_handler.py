@@ -19,13 +19,12 @@ from meshflow.core.owner.scheduler import DagScheduler
 from meshflow.core.owner.task_states import SUSPENDED
 from meshflow.core.run.call_files import with_files
 from meshflow.core.run.call_results import describe_end, describe_past, size_of
-from meshflow.core.run.task_calls import Call, Caller
+from meshflow.core.run.task_calls import Call, Caller, decode_spec
 from meshflow.errors import MeshflowError, PeerError, RequestFailed
 from meshflow.ids import NodeId, dag_run_name
 from meshflow.protocol import wire
 from meshflow.protocol.earlier_calls import CALLS, order_key
 from meshflow.protocol.effects import Send
-from meshflow.protocol.graph import DagSpec
 from meshflow.protocol.messages import Signal, SignalAnswer
 from meshflow.protocol.noted_adapter import (
     AwaitCancelled,
@@ -234,4 +233,4 @@ class CallHandler:
 
 
 def _is_sleep(request: StartCall) -> bool:
-    return all(task.is_sleep for task in wire.decode(DagSpec, request.spec).tasks)
+    return all(task.is_sleep for task in decode_spec(request.spec).tasks)

@@ -14,6 +14,7 @@ Invariants:
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import lru_cache
 from typing import assert_never
 
 from meshflow.core.run.call_paths import call_path
@@ -50,10 +51,16 @@ class CalledDag(Struct):
     """By payload; empty: the profile of the caller."""
 
 
+@lru_cache(maxsize=1)
+def decode_spec(encoded: bytes) -> DagSpec:
+    """The dag of a call, which its owner needs several times in a row. Raises PeerError."""
+    return wire.decode(DagSpec, encoded)
+
+
 def called_dag(entry: TaskCalled, first: int, argument_names: Iterable[str]) -> CalledDag:
     """The dag of an entry whose tasks get the numbers from `first` on. `argument_names` are the names of the tasks in
     `entry.arguments`."""
-    spec = wire.decode(DagSpec, entry.spec)
+    spec = decode_spec(entry.spec)
     own = [task for task in spec.tasks if task.name not in entry.arguments]
     numbers = {task.name: number for number, task in enumerate(own, first)} | entry.arguments
     names = dict(zip(numbers, [*entry.names, *argument_names], strict=True))

@@ -1,5 +1,6 @@
 """Collects the `CallFacts` for the calls of one attempt."""
 
+import sys
 import time
 from collections.abc import Iterator
 from functools import cached_property
@@ -8,6 +9,7 @@ from types import CodeType
 
 from meshflow.dependencies.observer import observer
 from meshflow.fingerprints.digest import digest_of
+from meshflow.ids import short_digest
 from meshflow.interpreter import byte_code
 from meshflow.labels import value_label
 from meshflow.models.task import BaseTask
@@ -77,4 +79,10 @@ def _arguments(call: WiredCall) -> Iterator[tuple[str, str, str]]:
             values[name] = f"<{call.arguments[value.task].name}>"
     large = [name for name, value in values.items() if not isinstance(value, _SCALARS)]
     for name, value in values.items():
-        yield name, value_label(name, value), "" if large == [name] else digest_of(value)[:_DIGITS]
+        text = value_label(name, value)
+        if large == [name]:
+            yield name, text, ""
+        elif type(value) is float or (type(value) is int and abs(value) < sys.maxsize):
+            yield name, text, short_digest(repr(value).encode())[:_DIGITS]  # This is several times as fast.
+        else:
+            yield name, text, digest_of(value)[:_DIGITS]
