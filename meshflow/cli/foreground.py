@@ -1,8 +1,11 @@
 """Runs work in the foreground, for `meshflow run` and `meshflow retry`."""
 
 import shlex
+import signal
+import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -81,6 +84,7 @@ def follow_here(
     run: "RunHandle", output: str, path: Path | None, timeout_s: float | None, check: Check | None, *, is_kept: bool
 ) -> State:
     """Show a run of the private node until it ends, then its result, and after a failure the commands that help.
+    If the command must end earlier, callers clean up first.
 
     Raises:
         WaitTimeout: the run has not ended in time.
@@ -88,7 +92,8 @@ def follow_here(
     gives_hints = is_kept and output == "text"
     go_on = f"finished tasks are kept; to run the rest: meshflow retry {run.id}"
     try:
-        return _follow(run, output, path, timeout_s, "meshflow" if is_kept else "", check)
+        with _cleanup_on_interruption(run):
+            return _follow(run, output, path, timeout_s, "meshflow" if is_kept else "", check)
     except KeyboardInterrupt:
         if gives_hints:
             hint(go_on)
@@ -101,6 +106,46 @@ def follow_here(
             f"{run.name} did not end within {timeout_s:g} s and was ended, since this mesh lives as long as the "
             "command; where nodes run by themselves it would go on: meshflow node, meshflow submit"
         ) from None
+
+
+@contextmanager
+def _cleanup_on_interruption(run: "RunHandle") -> Iterator[None]:
+    """SIGTERM and SIGHUP interrupt the block, and end the process after the clean-up. They never abandon the
+    clean-up, because a closed terminal and `timeout` send their signals twice."""
+    received: list[int] = []
+    is_ending = False
+
+    def interrupt(number: int, _: object) -> None:
+        received.append(number)
+        if len(received) == 1 and not is_ending:
+            raise KeyboardInterrupt
+
+    numbers = (signal.SIGTERM, signal.SIGHUP) if threading.current_thread() is threading.main_thread() else ()
+    fatal = [number for number in numbers if signal.getsignal(number) is signal.SIG_DFL]
+    try:
+        for number in fatal:
+            signal.signal(number, interrupt)
+        yield
+    except BaseException:
+        is_ending = True
+        _clean_up(run)
+        raise
+    finally:
+        for number in fatal:
+            signal.signal(number, signal.SIG_DFL)
+        if received:
+            signal.raise_signal(received[0])
+
+
+def _clean_up(run: "RunHandle") -> None:
+    from meshflow.client.final_cleanup import clean_up_callers
+    from meshflow.session.history.interrupted import INTERRUPTED
+
+    def tell(text: str) -> None:
+        with suppress(OSError):  # The terminal or the pipe may be closed.
+            hint(text)
+
+    clean_up_callers(run.session.config, run.session.connections.clone(), INTERRUPTED.text, tell)
 
 
 def follow_on_mesh(run: "RunHandle", output: str, path: Path | None, timeout_s: float | None, connect: str) -> State:

@@ -1,6 +1,7 @@
 """Meshes on this machine that last as long as a block of code or a program, and clients of whatever mesh there is."""
 
 import atexit
+import logging
 import os
 import sys
 import threading
@@ -11,15 +12,17 @@ from typing import TYPE_CHECKING, Self
 from meshflow.client.client import Client, given_config
 from meshflow.config.amounts import count, memory_bytes, named_amounts, read
 from meshflow.config.config import Config
-from meshflow.errors import UsageError
+from meshflow.errors import MeshflowError, UsageError
 from meshflow.session.connection.mesh import NoMesh
 from meshflow.session.runs.session import find_shared_client, shared_clients
 from meshflow.system.platforms import require_linux
 
 if TYPE_CHECKING:
-    from meshflow.client.private_mesh import NodePlan
+    from meshflow.client.private_mesh import NodePlan, PrivateMesh
 
 DEFAULT_QUEUES = ("workflow", "dag", "task")
+
+_LOG = logging.getLogger(__name__)
 
 _lock = threading.RLock()
 _shared: dict[tuple[int, str | None], tuple[Client, ExitStack]] = {}
@@ -37,7 +40,8 @@ def local(
     offers: Mapping[str, int] | None = None,
 ) -> "LocalClient":
     """A client for a `with` block, which starts a node on this machine. The node ends with the block and leaves no
-    files. Calls can import everything that this program can import.
+    files. Calls can import everything that this program can import. Tasks that call tasks clean up first, as after
+    `cancel`.
 
         with meshflow.local() as client:
             print(client.gather(client.map(len, ["a", "bc"])))
@@ -96,11 +100,19 @@ class LocalClient(Client):
             mesh = resources.enter_context(PrivateMesh(self.config, [self._plan], libraries))
             super().__init__(self.config, mesh=mesh.connect())
             resources.callback(self.close)
+            resources.callback(self._clean_up, mesh)
             self._resources = resources.pop_all()
         return self
 
     def __exit__(self, *exception: object) -> None:
         self._resources.close()
+
+    def _clean_up(self, mesh: "PrivateMesh") -> None:
+        from meshflow.client.final_cleanup import clean_up_callers
+
+        with suppress(MeshflowError):  # Without its node, nothing can clean up.
+            mesh.check_alive()
+            clean_up_callers(self.config, mesh.connect(), "its local mesh was closed", _LOG.warning)
 
 
 LocalClient.__name__ = "Client"  # In displays and messages, it is a client like any other.

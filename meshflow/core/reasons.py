@@ -842,7 +842,8 @@ def of_run(run: Run, nodes: Sequence[Node], now: float, store_error: str = "") -
         if run.state is State.FAILED:
             fix = f"meshflow retry {run.run}"
             return Reason("failed", subject, f"failed: {summary}", run.ended_at, fix=fix, because=because)
-        fix = f"meshflow retry {run.run}" if run.outcome.cause is Cause.KILLED else ""
+        is_interrupted = run.outcome.cause is Cause.KILLED or (run.is_foreground and run.state is State.CANCELLED)
+        fix = f"meshflow retry {run.run}" if is_interrupted else ""
         return Reason("ended_early", subject, _ended(run.state, summary), run.ended_at, fix=fix, because=because)
     if store_error:
         return of_store(subject, store_error)

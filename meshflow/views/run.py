@@ -20,7 +20,7 @@ from typing import assert_never
 
 from meshflow.core.reasons import Stopping, all_started
 from meshflow.core.run.counts import Counts, state_of
-from meshflow.core.run.notes import merged
+from meshflow.core.run.notes import WORDINGS, merged
 from meshflow.core.run.outcome import caused_by_task
 from meshflow.core.run.task_table import Change, ChangeKind, TaskTable, TaskView, sanitize
 from meshflow.ids import NodeId, RunId, dag_run_id, dag_run_name
@@ -133,6 +133,12 @@ class DagView(TaskTable, frozen=False):
         self.call_edges += call.edges
         caller = self.tasks[self.place(entry.caller)[0]]
         self.call_depths.update(dict.fromkeys(entry.names, self.call_depths.get(caller.name, 0) + 1))
+
+    def _apply_noted(self, entry: Noted) -> None:
+        TaskTable._apply_noted(self, entry)
+        note = read_noted(entry)
+        if isinstance(note, Note) and note.topic in WORDINGS:
+            self.notes = merged(self.notes, [note])
 
     def _add_instances(self, task: TaskView, entry: TaskEnded, count: int) -> None:
         TaskTable._add_instances(self, task, entry, count)

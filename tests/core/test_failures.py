@@ -6,6 +6,7 @@ import pytest
 
 from meshflow.core.retry.history import History
 from meshflow.core.run.dagrun import DagRun
+from meshflow.core.run.failures import Failures
 from meshflow.core.run.lineage import values_to_save
 from meshflow.protocol.graph import DagSpec, Edge
 from meshflow.protocol.records import State, TaskEnded, Value
@@ -59,6 +60,15 @@ def test_merge_gets_the_rows_that_succeeded_and_the_run_names_the_others():
     run.apply(ended(SUM))
     note = "(sample=x) (tasks that did not run: 1; went on without them: sum)"
     assert ending(run) == (State.FAILED, f"task 'a[0]' failed: damaged {note}\nTraceback")
+
+
+def test_task_whose_failure_does_not_end_the_run_is_not_counted_as_not_run():
+    missing = Failures()
+    for number, cause in enumerate((0, 1, 0)):
+        missing.add(number, number, cause)
+    missing.tolerated[0] = None
+    shapes = dag("failed caught blocked").tasks
+    assert missing.summary(str, bool, shapes, attempts=[1, 1, 0]) == "tasks that did not run: 1"
 
 
 def test_merge_of_no_rows_is_blocked():

@@ -5,6 +5,7 @@ from textwrap import dedent
 
 import pytest
 
+from meshflow.cli.commands.status import show_run
 from meshflow.core.run.notes import sentences
 from meshflow.errors import UsageError
 from meshflow.protocol.records import State
@@ -95,6 +96,15 @@ def test_a_changing_argument_is_named_while_the_run_still_waits(story, arguments
     assert story.finish(ok=1) is State.COMPLETED
     assert words in story.warnings
     assert "from a called task" in story.warnings
+
+
+@pytest.mark.parametrize("output", ["text", "json"])
+def test_status_warns_while_the_run_still_waits(story, capsys, output):
+    story.start(ORDER.format(options="", call="pay(folder, [1], time.time())"))
+    story.restart_at("ok")
+    story.reach("ok_2")
+    show_run(story.run, output, "%X")
+    assert capsys.readouterr().out.count("left its recorded path") == 1
 
 
 @pytest.mark.parametrize("task", ["pay", "checkout"])

@@ -173,10 +173,9 @@ def show_run(
         return
     _show_head(view, summary, now, time_format)
     waits = {}
-    if view.state.is_final:
-        for sentence in notes.sentences(view.task_notes):
-            echo(f"note: {sentence}")
-    else:
+    for sentence in notes.sentences(view.task_notes):
+        echo(f"note: {sentence}")
+    if not view.state.is_final:
         show_reason(explain_run(run, reports, view=view), now, with_details=False)
         waits = wait_reasons(view, reports)
     is_cut = not shows_all and terminal_width() < math.inf and view.task_count > _MAX_TASKS

@@ -205,7 +205,8 @@ class DagRun(TaskGraph):
         """The state and the outcome that the run has, or would have if it ended now."""
         outcome = self.outcome
         if self.missing.tolerated and self.end_state is State.FAILED and self.ended is None:
-            outcome = outcome.with_remark(self.missing.summary(self._describe, self.is_search, self.tasks.shapes))
+            remark = self.missing.summary(self._describe, self.is_search, self.tasks.shapes, self.attempts)
+            outcome = outcome.with_remark(remark)
         if self._limits and self.ended is None:
             from meshflow.core.run.exclusions import exclusion_notes  # Few runs need it.
 

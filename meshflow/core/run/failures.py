@@ -48,11 +48,16 @@ class Failures:
         return task in self.causes or task in self.incomplete
 
     def summary(
-        self, describe: Callable[[int], str], is_search: Callable[[int], bool], shapes: Sequence[TaskSpec]
+        self,
+        describe: Callable[[int], str],
+        is_search: Callable[[int], bool],
+        shapes: Sequence[TaskSpec],
+        attempts: Sequence[int],
     ) -> str:
         """A remark on the failures after the first one, and on their consequences."""
         others = [*self.tolerated][1:]
-        blocked_count = sum(task not in self.tolerated and not shapes[task].is_builtin for task in self.causes)
+        not_run = [task for task, cause in self.causes.items() if cause != task or not attempts[task]]
+        blocked_count = sum(task not in self.tolerated and not shapes[task].is_builtin for task in not_run)
         notes = [f"also failed: {_listed(others, describe)}"] if others else []
         notes += [f"tasks that did not run: {blocked_count}"] if blocked_count else []
         if incomplete := [task for task in self.incomplete if not is_search(task)]:

@@ -37,7 +37,7 @@ from meshflow.session.history.bound import remove_runs_of
 from meshflow.session.history.locks import CommandLocks
 from meshflow.store.base import Store
 
-_INTERRUPTED = Outcome(Cause.KILLED, "the command that ran it was interrupted")
+INTERRUPTED = Outcome(Cause.KILLED, "the command that ran it was interrupted")
 _KILLED = Outcome(Cause.KILLED, "the command was interrupted")
 _NOT_STARTED = Outcome(Cause.RUN_STOPPED, "the command was interrupted")
 
@@ -98,9 +98,9 @@ class _Log:
 
     def end(self, entries: Sequence[Entry], at: float, total: int, done: int) -> RunEnded:
         """Cancel the run with these entries, unless the log has an end, and update the record. Returns the end."""
-        end = self._end or with_outcome(RunEnded(State.CANCELLED), _INTERRUPTED)
+        end = self._end or with_outcome(RunEnded(State.CANCELLED), INTERRUPTED)
         if self._end is None:
-            stop = with_outcome(StopAsked(Stop.CANCEL, State.CANCELLED, ""), _INTERRUPTED)
+            stop = with_outcome(StopAsked(Stop.CANCEL, State.CANCELLED, ""), INTERRUPTED)
             self._store.perform([Append(Batch(self._run, self._next_seq, "interrupted", (stop, *entries, end), at))])
         (record,) = self._store.perform([LoadRun(self._run)])
         if isinstance(record, RunRecord) and not record.state.is_final:

@@ -212,7 +212,8 @@ def _with_failed_calls(run: "RunHandle", view: RunView, reason: Reason, tasks: I
 
 def with_notes(view: RunView, reason: Reason, reports: Sequence[NodeReport]) -> Reason:
     """The reason of a whole run, with all else that its user should know."""
-    misfits = (text for dag in view.dags.values() for text in dag.misfits)
+    covered = {sentence for note in view.task_notes for sentence in notes.sentences([note])}
+    misfits = (text for dag in view.dags.values() for text in dag.misfits if text not in covered)
     problems = () if view.state.is_final else hindered_nodes(reports)
     sentences = (
         *notes.sentences(view.task_notes),
