@@ -475,11 +475,12 @@ class Node:
 
     def _obey_pauses(self) -> list[Effect]:
         self._runs.has_new_pause = False
-        return self._worker.return_jobs_of(self._runs.paused)
+        return self._worker.return_jobs_of(self._runs.halted)
 
     def _refuse_paused(self, jobs: Sequence[Job]) -> list[Effect]:
         """Return the jobs of paused runs. Their owner may know of a resume, so the records are read again."""
-        runs = {run: None for job in jobs if (run := workflow_of(job.attempt.run)) in self._runs.paused}
+        halted = self._runs.halted
+        runs = {run: None for job in jobs if (run := workflow_of(job.attempt.run)) in halted}
         lookups = [effect for run in runs for effect in self._runs.run_open(self.id, run)]
         return self._worker.return_jobs_of(runs) + lookups if runs else []
 

@@ -86,6 +86,7 @@ class DagOwner:
         self._record, self._dispatcher, self._settings = record, dispatcher, settings
         self._has_needs = definition.spec.has_needs
         self._placement_revision = 0
+        self._pauses_until_stop = False
         self._doubt_until = math.inf
 
         self.active = ActiveAttempts(settings.lost_s)
@@ -165,8 +166,10 @@ class DagOwner:
             if task in self.fold.calls.callers:
                 self.calls.end_caller(task, timed_out(self.fold.tasks.shapes[task].timeout_s or 0.0))
 
-    def pause(self, is_paused: bool) -> None:
-        """Send no more jobs, or continue. Repeating this changes nothing."""
+    def pause(self, is_paused: bool, *, until_stop: bool = False) -> None:
+        """Send no more jobs, or continue. Repeating this changes nothing. `until_stop`: the user has also ended the
+        run, so its clean-up may start."""
+        self._pauses_until_stop = until_stop
         if is_paused:
             self.scheduler.suspend(PAUSED)
         else:
@@ -259,6 +262,8 @@ class DagOwner:
             self._doubt_until = math.inf
             self._jobs.waits_for_log = False
             self._confirm_ownership()
+        if self._pauses_until_stop and self.fold.stop is not Stop.NONE:
+            self.pause(False)
         if faults.excluded:
             faults.readmit(now)
         if TAKEOVER in self.scheduler.suspensions:

@@ -128,6 +128,7 @@ class Owner:
         self._repeat_lookup: dict[RunId, NodeId] = {}
         self._behind: dict[RunId, None] = {}
         """Backpressure: no jobs are sent until the store has written more entries of these dag runs."""
+        self._ending_paused: dict[RunId, None] = {}
         self.paused: dict[RunId, float] = {}
         """All paused workflow runs of the mesh, because this node may claim one of their dag runs at any time."""
         self.has_new_pause = False
@@ -460,8 +461,11 @@ class Owner:
     def note_pause(self, record: RunRecord) -> bool:
         """Pause the dag runs of a workflow run, or let them continue. Returns whether this is news."""
         is_paused = record.paused_at is not None
-        if record.paused_at == self.paused.get(record.run):
+        is_ending = is_paused and record.stop is not Stop.NONE
+        if record.paused_at == self.paused.get(record.run) and (not is_ending or record.run in self._ending_paused):
             return False
+        if is_ending:
+            self._ending_paused = {run: None for run in self._ending_paused if run in self.paused} | {record.run: None}
         if record.paused_at is not None:
             self.paused[record.run], self.has_new_pause = record.paused_at, True
             self._confirm_pause(record.run)
@@ -469,8 +473,13 @@ class Owner:
             del self.paused[record.run]
         for run, dag in self._dags_of.get(record.run, {}).items():
             self._agenda.touch(run)
-            dag.pause(is_paused)
+            dag.pause(is_paused, until_stop=is_ending)
         return True
+
+    @property
+    def halted(self) -> dict[RunId, None]:
+        """The paused runs whose jobs this node refuses. A run that was asked to end only sends its clean-up."""
+        return {run: None for run in self.paused if run not in self._ending_paused}
 
     def _confirm_pause(self, run: RunId) -> None:
         """For a client that cannot reach this node. The next flush writes this, after the worker has obeyed."""
@@ -555,7 +564,7 @@ class Owner:
         )
         self.dispatcher.shares.add(load.run, record.workflow, account_of(record.user))
         if dag.parent in self.paused:
-            dag.pause(True)
+            dag.pause(True, until_stop=dag.parent in self._ending_paused)
         relay = Relay(dag, self._asks, self._settings.resend_s)
         self._dags[load.run], self._relays[load.run] = dag, relay
         self._dags_of.setdefault(dag.parent, {})[load.run] = dag
