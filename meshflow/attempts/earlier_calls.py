@@ -4,16 +4,18 @@ from meshflow.attempts.attempt import AttemptEnd, TaskAttempt
 from meshflow.attempts.reuse import Apply, Candidate
 from meshflow.attempts.run_client import RunClient
 from meshflow.dependencies.check import View, trusted
+from meshflow.models import task_notes
 from meshflow.models.task_data import MultiTaskData
 from meshflow.pickling import run_data
 from meshflow.protocol import dependencies, wire
 from meshflow.protocol.earlier_calls import EarlierTask
 from meshflow.protocol.jobs import CalledAs
 from meshflow.protocol.outcome_adapter import read_outcome
-from meshflow.protocol.outcomes import Cause, Outcome
+from meshflow.protocol.outcomes import Cause, Note, Outcome, Topic
 from meshflow.protocol.records import State, Value
 from meshflow.protocol.requests import GetBlob
 from meshflow.protocol.structs import Struct
+from meshflow.protocol.task_calls import WRITTEN_KINDS
 from meshflow.system.memory_file import MemoryFile
 
 REPEAT_ADVICE = "to run it again, retry with --rerun-at-most-once (in Python rerun_at_most_once=True)"
@@ -63,6 +65,15 @@ class Offer:
             load=load,
             keys=(_CallKey(self._earlier.code, outcome.input_digest), self._key),
         )
+
+    def warn_of_repetition(self, change: str) -> None:
+        """The task runs again for this change. Say so if it has written undeclared files, which it may add to."""
+        end = None if self._earlier is None else self._earlier.end
+        if end is None or end.state is not State.COMPLETED or self._attempt.task.has_files:
+            return
+        if any(each.kind in WRITTEN_KINDS for each in dependencies.decode(end.dependencies).dependencies):
+            name = self._attempt.defined_as
+            task_notes.add(Note(Topic.REPEATED_WRITES, f"{name!r} ({change})", name))
 
     def refusal(self) -> AttemptEnd | None:
         """The end of a task that must not run again. It aborts the run, because a caller could catch a failure."""

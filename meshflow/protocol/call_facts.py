@@ -48,7 +48,7 @@ class PastCall(Struct, tag=241):
     ended_turn: int = 0
     """0: it is open."""
     ended_at: float = 0.0
-    """Wall clock of the executing host."""
+    """Wall clock of the executing host. For a wait, also an open one, the time at which its value was sent."""
     cancelled_turn: int = 0
     """0: no `await` of it was cancelled."""
     cancelled_at: float = 0.0

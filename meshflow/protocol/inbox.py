@@ -47,6 +47,8 @@ class ValueWait(Struct, tag=176):
     id: str = ""
     """Empty for a sleep, and if version 0.4.0 has written the entry."""
     about: str = ""
+    sent_at: float = 0.0
+    """Of its value; 0: unknown."""
 
     @property
     def subject(self) -> str:

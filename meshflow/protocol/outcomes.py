@@ -132,6 +132,7 @@ class Topic(Enum):
     DIVERGED = "diverged"
     REPLAYED_FILES = "replayed_files"
     OLD_REPLAY = "old_replay"
+    REPEATED_WRITES = "repeated_writes"
     OUT_OF_ORDER = "out_of_order"
     IGNORED_VALUE = "ignored_value"
     UNFINISHED_CLEANUP = "unfinished_cleanup"

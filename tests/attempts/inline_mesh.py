@@ -26,6 +26,7 @@ from meshflow.core.upkeep.code import FILES
 from meshflow.core.worker.worker_settings import WorkerSettings
 from meshflow.dependencies.observer import observer
 from meshflow.errors import RequestFailed
+from meshflow.models import task_notes
 from meshflow.pickling import run_data
 from meshflow.pickling.error_copies import pickle_for_caller
 from meshflow.processes.runner.call_errors import failed_call
@@ -178,4 +179,6 @@ def run_attempt(job, code, parent, folder):
     value = Value(end.value, size_bytes=len(end.value))
     more = {name: getattr(end, name) for name in REPORTED}
     report = Finished(job.attempt, end.state, value, end.limit, "", 1.0, 2.0, **more)
-    return Ended(job.name, with_outcome(report, end.outcome), host.has_executed, host.misses)
+    return Ended(
+        job.name, with_outcome(report, end.outcome.with_notes(task_notes.take())), host.has_executed, host.misses
+    )

@@ -523,3 +523,53 @@ def test_a_timeout_is_replayed_in_a_loop_that_makes_no_call(story):
     """)
     story.restart_at("go")
     assert (story.finish(go=1), story.warnings) == (State.COMPLETED, "")
+
+
+@pytest.mark.parametrize("end", ["stop", "cancel"])
+def test_a_paused_run_cleans_up_when_it_is_ended(story, end):
+    story.start(CLEANUP.format(cleanup="act(folder, 'close')"))
+    story.reach("never")
+    story.run.pause()
+    story.mesh.work_until(lambda: all(core.owner.paused for core in story.mesh.cores.values()))
+    getattr(story.run, end)()
+    story.finish()
+    assert story.effects == "close"
+
+
+def test_an_answer_that_was_sent_in_time_wins_although_its_caller_was_down(story):
+    story.start("""
+        @task
+        async def root(folder, x):
+            if Path(folder, "is late").exists():
+                time.time = lambda real_time=time.time: real_time() + 4 * 86400
+            return await asyncio.wait_for(wait_for("ok"), 3 * 86400)
+    """)
+    story.reach("ok")
+    (story.ledger.folder / "is late").touch()
+    story.restart_at("ok")
+    assert (story.finish(ok=7), story.warnings) == (State.COMPLETED, "")
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_calls_that_update_one_database_do_not_invalidate_each_other_in_a_retry(story, is_removed):
+    story.start("""
+        import sqlite3
+
+        @task
+        def pay(folder, number, *, context):
+            with contextlib.closing(sqlite3.connect(folder + "/shop.db")) as database:
+                database.execute(f"create table payment{number} (amount)")
+            write(folder, context, "pay")
+
+        @task
+        def root(folder, x):
+            for number in range(2):
+                pay(folder, number).result()
+            assert "broken" == "fixed"
+    """)
+    story.finish()
+    if is_removed:
+        (story.ledger.folder / "shop.db").unlink()
+    assert story.retry("broken", "fixed") is State.COMPLETED
+    assert story.effects.count("pay") == 2 + 2 * is_removed
+    assert ("shop.db is gone" in story.warnings) == is_removed

@@ -83,6 +83,9 @@ class CallEndings:
         """End a called task without its clean-up."""
         if self._fold.states[task].is_final:
             return
+        wait = self._fold.value_waits.get(task)
+        if wait is not None and wait.value is not None:
+            outcome = outcome.with_notes([Note(Topic.IGNORED_VALUE, repr(self._fold.tasks.names[task]))])
         active = self._scheduler.active
         self._scheduler.unqueue((task,))
         running = active.take(task) if task in active else None

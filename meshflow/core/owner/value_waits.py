@@ -163,7 +163,9 @@ class ValueWaits:
 
     def _end(self, task: int, received: Received | None) -> WaitChanged:
         wait = replace(self._fold.value_waits[task], is_over=True)
-        return WaitChanged(task, replace(wait, value=received.value, seq=received.seq) if received else wait)
+        return WaitChanged(
+            task, replace(wait, value=received.value, seq=received.seq, sent_at=received.sent_at) if received else wait
+        )
 
     def _timeout_at(self) -> float:
         return self._deadlines[0][0] - self._wall_offset_s if self._deadlines else math.inf

@@ -11,6 +11,7 @@ from functools import cached_property
 
 from meshflow.core.retry.history import History
 from meshflow.core.retry.undone_calls import MadeCall, UndoneCalls
+from meshflow.core.retry.updated_files import expect_last_updates
 from meshflow.core.run.call_paths import call_path, instance_paths, split_root
 from meshflow.core.run.caught_failures import CallSummary, caught_failures
 from meshflow.core.run.task_table import AttemptRow, attempt_rows
@@ -161,6 +162,7 @@ class CallArchive:
         callers of waits, because an answer also depends on the results before its caller."""
         for task in self._latest:
             self._keep_caught_failures(task)
+        expect_last_updates(self.tasks, {task.caller: None for task in self.tasks.values()})
         waits = [logged.caller for task, logged in self._logged.items() if self._table.spec_of(task).wait_name]
         for task in dict.fromkeys((*with_effects, *waits)):
             self.discard(self.paths[task])

@@ -39,6 +39,8 @@ def describe_end(fold: DagRun, call: Call, max_bytes: int, start: int = 0) -> Ca
 
 def describe_past(fold: DagRun, call: Call) -> PastCall:
     """A call that is not void, for a restarted caller."""
+    wait = fold.value_waits.get(call.result)
+    sent_at = 0.0 if wait is None else wait.sent_at
     return PastCall(
         key=call.key,
         name=call.local_names[fold.tasks.names[call.result]],
@@ -51,7 +53,7 @@ def describe_past(fold: DagRun, call: Call) -> PastCall:
         has_wait_below=call.has_wait_below and not call.is_superseded,
         made_turn=call.made_turn,
         ended_turn=call.ended_turn,
-        ended_at=call.ended_at,
+        ended_at=sent_at or call.ended_at,
         cancelled_turn=call.cancelled_turn,
         cancelled_at=call.cancelled_at,
     )

@@ -46,6 +46,9 @@ WORDINGS = {
         "callers have restarted on nodes of version 0.4.0: ",
         "these may repeat calls and forget timeouts, so check the side effects, and upgrade the nodes",
     ),
+    Topic.REPEATED_WRITES: Wording(
+        "the retry has repeated finished calls that write files: ", "if they must not repeat, give them at_most_once"
+    ),
     Topic.OUT_OF_ORDER: Wording(
         "a retry has repeated calls after the calls that had followed their failures: ",
         "check their side effects; to repeat all calls in order, clean up in `finally`",

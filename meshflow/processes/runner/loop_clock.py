@@ -60,6 +60,15 @@ class LoopClock:
         """The time by the caller's clock."""
         return float(self._loop.time()) + self._offset_s
 
+    @property
+    def has_overdue_timer(self) -> bool:
+        """Whether a timer would fire if the clock moved to the present."""
+        return not self.is_live and self._can_skip and self._next_timer_at() <= time.time()
+
+    def _next_timer_at(self) -> float:
+        due = min((timer.when() for timer in self._loop._scheduled if not timer.cancelled()), default=math.inf)
+        return float(due) + self._offset_s
+
     def note_found(self, at: float) -> None:
         """The caller has found a call that it has first made at this time."""
         if not self.is_live:
@@ -109,8 +118,8 @@ class LoopClock:
         """Returns as `delay_before`; None: no timer is due by that time."""
         if not self._can_skip or self._step_count > _MAX_STEPS:
             return None
-        due = min((timer.when() for timer in self._loop._scheduled if not timer.cancelled()), default=math.inf)
-        if due + self._offset_s > until:
+        due_at = self._next_timer_at()
+        if due_at > until:
             return None
         if self._has_own_io and time.monotonic() < self._last_event_at + _OWN_IO_S:
             return _POLL_S
@@ -118,7 +127,7 @@ class LoopClock:
         if self._step_count > _MAX_STEPS:
             self._skip_to(until)
         elif not self._loop._ready:
-            self._skip_to(due + self._offset_s)
+            self._skip_to(due_at)
         return 0.0
 
     def _note_event(self) -> None:

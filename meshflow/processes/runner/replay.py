@@ -17,16 +17,23 @@ from meshflow.processes.runner import idleness
 from meshflow.processes.runner.changed_files import ChangedFiles
 from meshflow.protocol.call_facts import CallFacts, PastCall
 from meshflow.protocol.outcomes import Note, Topic
+from meshflow.protocol.structs import replace
 from meshflow.protocol.task_calls import CallEnd
 
 if TYPE_CHECKING:
     from meshflow.processes.runner.loop_clock import LoopClock, PastAction
 
 
-class Replay:
-    """For the task named `caller`, whose earlier attempts have made `calls` in this order."""
+_INBOX_S = 1.0
+"""The time that the owner gets to give saved values to the waits that were found again."""
 
-    def __init__(self, caller: str, calls: Sequence[PastCall], warn: Callable[[Note], None]) -> None:
+
+class Replay:
+    """For the task named `caller`, whose calls so far `read_calls` returns in their order."""
+
+    def __init__(self, caller: str, read_calls: Callable[[], Sequence[PastCall]], warn: Callable[[Note], None]) -> None:
+        calls = read_calls()
+        self._read_calls = read_calls
         self.calls = {call.key: call for call in calls}
         self.overtaken = [call.key for call in calls if call.is_overtaken]
         self.cancelled: set[str] = set()
@@ -48,6 +55,11 @@ class Replay:
         self._has_repeated = False
         self._running: set[str] = set()
         """The calls that were open when they were found."""
+        self._open_waits: list[str] = []
+        """Those of them that wait for values, until it is known whether these were sent while the caller was down."""
+        self._inbox_due_at = 0.0
+        self._answered: dict[str, PastCall] = {}
+        """The waits of which this is true, until their ends are read."""
         self._files = ChangedFiles({path for call in calls if call.facts for path in call.facts.reads})
         self._clocks: dict[object, LoopClock] = {}
         self._actions: deque[PastAction] | None = None
@@ -71,7 +83,23 @@ class Replay:
 
     def delay_before(self, key: str) -> float | None:
         """As `LoopClock.delay_before`."""
-        return None if self.clock is None else self.clock.delay_before(self.calls.get(key))
+        clock = self.clock
+        call = self.calls.get(key)
+        if clock is None or (call is not None and call.ended_turn):
+            return None if clock is None else clock.delay_before(call)
+        if self._open_waits and clock.has_overdue_timer:
+            if time.monotonic() < self._inbox_due_at:
+                return _INBOX_S / 20
+            self._find_answers()
+        return clock.delay_before(min(self._answered.values(), key=lambda each: each.ended_at, default=None))
+
+    def _find_answers(self) -> None:
+        """A value that was sent in time comes before the timeout, although its wait ends only now."""
+        current = {call.key: call for call in self._read_calls()}
+        for key in self._open_waits:
+            if key in self._running and current[key].ended_at:
+                self._answered[key] = replace(current[key], ended_turn=sys.maxsize)
+        self._open_waits.clear()
 
     # --- each call ---
 
@@ -143,6 +171,9 @@ class Replay:
         self._latest_turn = max(self._latest_turn, call.made_turn)
         if not has_ended:
             self._running.add(key)
+        if not has_ended and call.takes_value:
+            self._open_waits.append(key)
+            self._inbox_due_at = time.monotonic() + _INBOX_S
         if call.facts is not None and not call.is_before_failure:
             self._offset_s = call.facts.at - time.monotonic()
             self.note_use(key)
@@ -187,7 +218,8 @@ class Replay:
             past = self.calls.get(end.key)
             ended_at = past.ended_at if past is not None and past.ended_turn else time.time()
             self._offset_s = max(self._offset_s, ended_at - time.monotonic())
-        if end.key in self._running and end.files:
+        self._answered.pop(end.key, None)
+        if end.key in self._running:
             self._running.discard(end.key)
             change = self._files.check(end)
             if change is not None:

@@ -162,13 +162,16 @@ class TaskCaller:
             from meshflow.processes.runner.replay import Replay  # Most callers never restart.
 
         self._ends.await_void_calls()
+        return Replay(name, self._read_calls, self._warn)
+
+    def _read_calls(self) -> list[PastCall]:
         calls: list[PastCall] = []
         has_more = self._ends.keeps_facts
         while has_more:
             answer = self._ask(CallEnds, ReadPastCalls(len(calls)))
             calls += answer.past
             has_more = answer.has_more
-        return Replay(name, calls, self._warn)
+        return calls
 
     def _warn(self, note: Note) -> None:
         subject = note.topic, note.step
