@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from meshflow.packing.submission import Submission
     from meshflow.session.runs.handle import RunHandle
     from meshflow.session.runs.part import Part
-    from meshflow.views.run import RunView
+    from meshflow.views.run import DagView, RunView
 
 Check = Callable[["RunView"], None]
 
@@ -91,9 +91,16 @@ def follow_here(
     """
     gives_hints = is_kept and output == "text"
     go_on = f"finished tasks are kept; to run the rest: meshflow retry {run.id}"
+    followed: dict[str, DagView] = {}
+
+    def on_view(view: "RunView") -> None:
+        followed.update(view.dags)
+        if check is not None:
+            check(view)
+
     try:
-        with _cleanup_on_interruption(run):
-            return _follow(run, output, path, timeout_s, "meshflow" if is_kept else "", check)
+        with _cleanup_on_interruption(lambda: _clean_up(run, followed)):
+            return _follow(run, output, path, timeout_s, "meshflow" if is_kept else "", on_view)
     except KeyboardInterrupt:
         if gives_hints:
             hint(go_on)
@@ -109,7 +116,7 @@ def follow_here(
 
 
 @contextmanager
-def _cleanup_on_interruption(run: "RunHandle") -> Iterator[None]:
+def _cleanup_on_interruption(clean_up: Callable[[], None]) -> Iterator[None]:
     """SIGTERM and SIGHUP interrupt the block, and end the process after the clean-up. They never abandon the
     clean-up, because a closed terminal and `timeout` send their signals twice."""
     received: list[int] = []
@@ -128,7 +135,7 @@ def _cleanup_on_interruption(run: "RunHandle") -> Iterator[None]:
         yield
     except BaseException:
         is_ending = True
-        _clean_up(run)
+        clean_up()
         raise
     finally:
         for number in fatal:
@@ -137,7 +144,7 @@ def _cleanup_on_interruption(run: "RunHandle") -> Iterator[None]:
             signal.raise_signal(received[0])
 
 
-def _clean_up(run: "RunHandle") -> None:
+def _clean_up(run: "RunHandle", followed: "dict[str, DagView]") -> None:
     from meshflow.client.final_cleanup import clean_up_callers
     from meshflow.session.history.interrupted import INTERRUPTED
 
@@ -145,7 +152,7 @@ def _clean_up(run: "RunHandle") -> None:
         with suppress(OSError):  # The terminal or the pipe may be closed.
             hint(text)
 
-    clean_up_callers(run.session.config, run.session.connections.clone(), INTERRUPTED.text, tell)
+    clean_up_callers(run.session.config, run.session.connections.clone(), INTERRUPTED.text, tell, followed.values())
 
 
 def follow_on_mesh(run: "RunHandle", output: str, path: Path | None, timeout_s: float | None, connect: str) -> State:

@@ -1,6 +1,6 @@
 """Lets callers clean up before a private mesh ends. A node that stops would only suspend them, for good."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from typing import TYPE_CHECKING
 
@@ -13,23 +13,28 @@ from meshflow.session.runs.session import Session
 if TYPE_CHECKING:
     from meshflow.config.config import Config
     from meshflow.session.connection.mesh import Mesh
+    from meshflow.views.run import DagView
 
 _POLL_S = 0.05
 _MAX_NAMED = 3
 
 
-def clean_up_callers(config: "Config", connection: "Mesh", reason: str, tell: Callable[[str], None]) -> None:
+def clean_up_callers(
+    config: "Config", connection: "Mesh", reason: str, tell: Callable[[str], None], followed: "Iterable[DagView]" = ()
+) -> None:
     """If any task may have to clean up, cancel the open runs and wait for their ends. `tell` gets the messages.
 
     `connection` must be new, because an interruption may have left others within a request. It is closed at the end.
+    The `followed` dag runs save reading long logs again.
     """
+    first_seqs = {dag.run: dag.next_seq for dag in followed if not dag.called}
     on_silence = connection.on_silence
     connection.on_silence = None  # A node that hangs must not hold up the end for ever.
     warning = "warning: tasks may have been ended without their clean-up"
     try:
         with closing(connection), Session(config, mesh=connection) as session:
             dag_runs = [each.run for each in session.open_jobs() if each.run != workflow_of(each.run)]
-            names = [name for run in dag_runs for name in _tasks_with_cleanup(session, run)]
+            names = [name for run in dag_runs for name in _tasks_with_cleanup(session, run, first_seqs.get(run, 0))]
             if names:
                 connection.on_silence = on_silence
                 warning = f"warning: the clean-up of {_listed(names)} was abandoned; finish it by hand"
@@ -58,11 +63,11 @@ def _cancel_runs(session: Session, reason: str, tell: Callable[[str], None]) -> 
             tell(f"note: {sentence}")
 
 
-def _tasks_with_cleanup(session: Session, dag_run: RunId) -> list[str]:
+def _tasks_with_cleanup(session: Session, dag_run: RunId, first_seq: int) -> list[str]:
     """The names of the open callers with handlers, and of the open tasks that clean up."""
     callers: set[int] = set()
     cleanups: set[str] = set()
-    for call in _calls(session, dag_run):
+    for call in _calls(session, dag_run, first_seq):
         if call.facts is not None and call.facts.has_handlers:
             callers.add(call.caller)
         if call.is_cleanup:
@@ -74,8 +79,7 @@ def _tasks_with_cleanup(session: Session, dag_run: RunId) -> list[str]:
     return [task.name for task in tasks if not dag.summarize(task).state.is_final]
 
 
-def _calls(session: Session, dag_run: RunId) -> Iterator[TaskCalled]:
-    next_seq = 0
+def _calls(session: Session, dag_run: RunId, next_seq: int) -> Iterator[TaskCalled]:
     while True:
         batches = session.ask(ReadLog(dag_run, next_seq, with_values=False))
         if not isinstance(batches, tuple) or not batches:

@@ -116,6 +116,8 @@ class DagView(TaskTable, frozen=False):
     """The edges that lead to called tasks."""
     call_depths: dict[str, int] = field(default_factory=dict)
     """The number of callers above each called task, by name."""
+    next_seq: int = 0
+    """The first batch of its log that was not applied."""
 
     def define(self, spec: DagSpec) -> None:
         """Set the names and queues of the tasks. Must be called before any batch of this dag run is applied."""
@@ -340,6 +342,7 @@ class RunView:
                 events += self._apply_to_dag(dag, entry, at)
             if not dag.is_claimed:  # invariant 3
                 events.clear()
+        dag.next_seq = batch.seq + 1
         return events
 
     def _apply_to_run(self, entry: Entry, at: float) -> list[JobEvent]:
