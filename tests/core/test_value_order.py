@@ -41,3 +41,40 @@ def test_a_cancelled_wait_leaves_its_value_to_the_next():
     run.ask(ROOT, call("next", wait_name="checkout"))
     run.ask(ROOT, ReadEnds(2, ("next",)), AWAIT_CALLS)
     assert answered(run, 0.0) == [0, 1]
+
+
+def test_a_cancelled_wait_leaves_its_value_to_a_wait_that_holds_a_later_one():
+    run = after_first_item("item", "checkout", "checkout")
+    run.ask(ROOT, call("next", wait_name="checkout"))
+    assert answered(run, 0.0) == [0]
+    run.ask(ROOT, CancelCall("checkout"))
+    run.ask(ROOT, ReadEnds(2, ("next",)), AWAIT_CALLS)
+    assert answered(run, 0.0) == [0, 1]
+
+
+def behind_a_held_checkout(checkouts):
+    """A run in which a second caller is blocked on a checkout, and the task of that wait. Its deadline has passed."""
+    run = after_first_item("item", "item", *["checkout"] * checkouts)
+    run.ask(ROOT, call("other"))
+    run.start_all()
+    run.ask(CHILD + 2, call("second", wait_name="checkout", wait_s=1.0))
+    run.ask(CHILD + 2, ReadEnds(0, ("second",)), AWAIT_CALLS)
+    for now in (0.0, 2.0, 59.0):
+        assert answered(run, now) == [0]
+    return run, CHILD + 3
+
+
+@pytest.mark.parametrize("checkouts", [1, 2])
+def test_the_wait_of_another_caller_gets_a_held_value_that_comes_back(checkouts):
+    run, second = behind_a_held_checkout(checkouts)
+    run.ask(ROOT, CancelCall("checkout"))
+    assert answered(run, 59.0) == [0, 2]
+    assert run.fold.value_waits[second].seq == 2
+
+
+@pytest.mark.parametrize(("checkouts", "seq"), [(1, -1), (2, 3)], ids=["timeout", "value"])
+def test_a_held_value_does_not_block_another_wait_forever(checkouts, seq):
+    run, second = behind_a_held_checkout(checkouts)
+    assert run.owner.scheduler.value_waits.deadline() == 60.0
+    assert answered(run, 60.0) == sorted([0, 2, seq])
+    assert run.fold.value_waits[second].seq == seq

@@ -6,10 +6,13 @@ Invariants:
 1. The waits of one caller get their values one at a time, the earliest value first.
 2. A value overtakes an earlier one, for which no wait has begun, only when its caller is blocked on it. The owner
    cannot tell that of a caller with coroutines or threads, and gives such a caller some time to begin the other wait.
+3. No wait ends while a value that it could get instead is held for an older wait, which may yet be cancelled. The
+   caller of the older wait may depend on the newer one, so this hold has a time limit, despite invariant 2.
 """
 
 import heapq
 import math
+from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
@@ -55,7 +58,12 @@ class ValueOrder:
         self._unassigned = unassigned
         self._receivers: dict[int, _Receiver] = {}
         self._queues: dict[int, list[tuple[int, int]]] = {}
-        """For each caller, a heap of positions in the inbox with their tasks."""
+        """For each caller, a heap of positions in the inbox with their tasks. A wait that no task has called directly
+        counts as its own caller."""
+        self._holders: dict[str, deque[int]] = {}
+        """For each name, the waits that hold a value without an ID, in the order of the values."""
+        self._blocking: dict[int, None] = {}
+        """The holders that have kept another wait from ending."""
         for task, wait in fold.value_waits.items():
             receiver = self.note_wait(task, -math.inf)
             if receiver and wait.value and not fold.states[task].is_final:
@@ -75,39 +83,62 @@ class ValueOrder:
         receiver.active_at = now
         return receiver
 
-    def hold(self, task: int, received: Received) -> bool:
-        """Keep the value of a wait until `release`. Returns False if no task has called the wait directly."""
+    def hold(self, task: int, received: Received) -> None:
+        """Keep the value of a wait until `release`."""
         caller = self._caller_of(task)
-        if caller is not None:
-            self.assigned[task] = received
-            heapq.heappush(self._queues.setdefault(caller, []), (received.seq, task))
-        return caller is not None
+        if caller is None:
+            caller = task
+            self._receivers[task] = _Receiver()
+        self.assigned[task] = received
+        heapq.heappush(self._queues.setdefault(caller, []), (received.seq, task))
+        if not received.value.context:
+            self._holders.setdefault(received.value.name, deque()).append(task)
 
-    def withdraw(self, may_end: Callable[[int], bool]) -> list[Received]:
-        """Take back the values of cancelled and orphaned waits. Of a queue that moves, only the head is checked."""
-        values = []
+    def withdraw(self, may_end: Callable[[int], bool]) -> dict[int, Received]:
+        """Take back the values of cancelled and orphaned waits, and the other held values with their names, which must
+        be paired again. Of a queue that moves, only the head is checked."""
+        values: dict[int, Received] = {}
         for caller, queue in self._queues.items():
             if self._receivers[caller].is_stalled or (queue and not may_end(queue[0][1])):
-                values += [self.assigned.pop(task) for _, task in queue if not may_end(task)]
-                queue[:] = sorted(each for each in queue if each[1] in self.assigned)
-        return values
+                values |= {task: self.assigned[task] for _, task in queue if not may_end(task)}
+        if not values:
+            return values
+        for received in [*values.values()]:
+            values |= {task: self.assigned[task] for task in self._holders.pop(received.value.name, ())}
+        for task in values:
+            del self.assigned[task]
+            self._blocking.pop(task, None)
+        for queue in self._queues.values():
+            queue[:] = sorted(each for each in queue if each[1] in self.assigned)
+        return values | self.withdraw(may_end)  # The queues have new heads.
+
+    def defer_timeout(self, name: str, until: float, now: float) -> bool:
+        """Whether a wait with this deadline must stay open (invariant 3). Call `release` first."""
+        holders = self._holders.get(name)
+        if not holders or self.assigned[holders[0]].sent_at > until:
+            return False
+        self._note_blocking(holders[0], now)
+        return True
+
+    def _note_blocking(self, task: int, now: float) -> None:
+        if task not in self._blocking:
+            self._blocking[task] = None
+            self.due_at = now
 
     def release(self, now: float, blocked_on: BlockedOn) -> Iterator[tuple[int, Received]]:
         """The waits that end now, with their values. Call `withdraw` first."""
         self.due_at = math.inf
         self._queues = {caller: queue for caller, queue in self._queues.items() if queue}
-        for caller, queue in self._queues.items():
+        for caller, queue in sorted(self._queues.items(), key=lambda each: each[1][0]):
             receiver = self._receivers[caller]
             if receiver.passing is not None and not self._fold.states[receiver.passing].is_final:
                 continue
             keys = blocked_on(caller)
             for _, task in queue:  # A value that is due takes the earlier ones along.
-                due_at = receiver.active_at + self._delay_s(caller, task, keys)
+                limit_s = _CALLED_WORK_S if task in self._blocking else math.inf
+                due_at = receiver.active_at + min(self._delay_s(caller, task, keys), limit_s)
                 if due_at <= now:
-                    receiver.passing = heapq.heappop(queue)[1]
-                    receiver.active_at = now
-                    receiver.is_stalled = False
-                    yield receiver.passing, self.assigned.pop(receiver.passing)
+                    yield from self._release_head(caller, now)
                     break
                 self.due_at = min(self.due_at, due_at)
             else:
@@ -115,8 +146,30 @@ class ValueOrder:
                     self.due_at = now  # `withdraw` must check the whole queue.
                 receiver.is_stalled = True
 
+    def _release_head(self, caller: int, now: float) -> Iterator[tuple[int, Received]]:
+        """The earliest value of a caller, unless an earlier one with its name is held."""
+        _, task = self._queues[caller][0]
+        value = self.assigned[task].value
+        if not value.context:
+            holders = self._holders[value.name]
+            if holders[0] != task:
+                self._note_blocking(holders[0], now)
+                return
+            holders.popleft()
+            if not holders:
+                del self._holders[value.name]
+        heapq.heappop(self._queues[caller])
+        self._blocking.pop(task, None)
+        receiver = self._receivers[caller]
+        receiver.passing = task
+        receiver.active_at = now
+        receiver.is_stalled = False
+        yield task, self.assigned.pop(task)
+
     def _delay_s(self, caller: int, task: int, keys: Sequence[str] | None) -> float:
         """How long a value is held after the last wait of its caller has begun or ended."""
+        if caller == task:
+            return 0.0
         fold = self._fold
         if fold.states[caller].is_final or fold.consumer_count(task) or fold.calls.of_task[task].key in (keys or ()):
             return 0.0

@@ -56,6 +56,9 @@ class ValueWaits:
         """The waits that were not looked up among these."""
         self._orphans: dict[int, None] = {}
         """The waits that have missed their turn (invariant 4)."""
+        self._overdue: dict[int, bool] = {}
+        """The waits past their deadlines, and whether the inbox was read that far. They can still get a value that
+        is taken back from another wait."""
         self._calls_revision = 0
         self._next_seq = 0
         self._reading_since: float | None = None
@@ -73,7 +76,7 @@ class ValueWaits:
     def is_holding(self, task: int) -> bool:
         """Whether a value or its deadline would release the task."""
         waiting = self._waiting.get(self._fold.tasks.shapes[task].wait_name, ())
-        is_aside = task in self._new or task in self._orphans or task in self._order.assigned
+        is_aside = task in self._new or task in self._orphans or task in self._overdue or task in self._order.assigned
         return is_aside or any(task == each for _, each in (*waiting, *self._deadlines))
 
     def entries(self, now: float, wall_offset_s: float, blocked_on: BlockedOn) -> Iterator[WaitChanged]:
@@ -90,16 +93,35 @@ class ValueWaits:
                 yield self._beginning(task, now + wall_offset_s)
             self._enqueue(task, self._fold.value_waits[task])
             self._order.note_wait(task, now)
-        for received in self._order.withdraw(self._take_turn):
-            self._add_value(received)
+        self._take_back_values()
         for task, received in self._pairs(now + wall_offset_s):
-            if not self._order.hold(task, received):
-                yield self._end(task, received)
+            self._order.hold(task, received)
         for task, received in self._order.release(now, blocked_on):
             yield self._end(task, received)
+        yield from self._timeouts(now)
+
+    def _take_back_values(self) -> None:
+        withdrawn = self._order.withdraw(self._take_turn)
+        if not withdrawn:
+            return
+        for received in withdrawn.values():
+            self._add_value(received)
+        for task in filter(self._take_turn, [*withdrawn, *self._overdue]):
+            self._enqueue(task, self._fold.value_waits[task])
+
+    def _timeouts(self, now: float) -> Iterator[WaitChanged]:
         while self._deadlines and (not self._is_waiting(self._deadlines[0][1]) or self._timeout_at() <= self._read_at):
-            if self._needs_value(task := heapq.heappop(self._deadlines)[1]):
+            self._overdue[heapq.heappop(self._deadlines)[1]] = True
+        overdue = self._overdue
+        self._overdue = {}
+        for task in filter(self._needs_value, overdue):
+            wait = self._fold.value_waits[task]
+            assert wait.until is not None
+            is_inbox_read = overdue[task]
+            if is_inbox_read and not self._order.defer_timeout(wait.name, wait.until, now):
                 yield self._end(task, None)
+            else:
+                self._overdue[task] = is_inbox_read
 
     def _pairs(self, wall_at: float) -> Iterator[tuple[int, Received]]:
         """The waits for which there is a value now."""
@@ -117,7 +139,9 @@ class ValueWaits:
             while waiting and values:
                 _, task = heapq.heappop(waiting)
                 until = self._fold.value_waits[task].until
-                if self._needs_value(task) and (until is None or min(values[0].sent_at, wall_at) <= until):
+                if until is not None and min(values[0].sent_at, wall_at) > until:
+                    self._overdue.setdefault(task, False)
+                elif self._needs_value(task):
                     yield task, values.popleft()
             if not values:
                 self._values.pop(name, None)
