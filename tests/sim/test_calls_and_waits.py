@@ -9,6 +9,7 @@ from meshflow.core.owner.value_waits import ValueWaits
 from meshflow.core.run.task_calls import TaskCalls
 from meshflow.core.worker.waiting_callers import WaitingCallers
 from meshflow.protocol.events import RunClaimed
+from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State
 from meshflow.testing.sim.scenario import Scenario
 from meshflow.testing.sim.violation import Violation
@@ -66,7 +67,7 @@ def drop_rows(original, *arguments):
 
 def repeat_failed_calls_after_a_loss(original, self, task, *lost_attempt):
     original(self, task, *lost_attempt)
-    self.supersede_failed(task)
+    self.supersede_failed(task, Outcome(Cause.NODE_LOST, "lost"))
 
 
 def play_all():
