@@ -43,7 +43,9 @@ class Operator:
         print(interruptions)
         for step, kind in sorted(interruptions.items()):
             mesh.work_until(lambda step=step: has_ended() or mesh.step_count >= first_step + step)
-            if kind == "outage":  # Nobody is left who knows of an end that is not logged yet.
+            is_worker_owner = mesh.cores[self._worker].owner.manages(f"{run.id}/main:1")
+            if kind == "outage" or (is_worker_owner and kind in ("kill", "sigterm")):
+                # Nobody is left who knows of an end that is not logged yet.
                 mesh.interrupted |= open_tasks(run)
             self._interrupt(kind)
         try:

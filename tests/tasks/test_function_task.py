@@ -92,6 +92,7 @@ def test_decorator_accepts_all_task_options() -> None:
         "persist": True,
         "always": True,
         "resumes": 3,
+        "suspend": True,
         "retry_on": OSError,
         "callback_init": print,
         "callback_finally": print,

@@ -21,7 +21,7 @@ DIRECTIVES = {
     ("/may lend",): Directives(may_lend=True),
     ("/unbuilt",): Directives(is_unbuilt=True),
     ("/sole input a/1",): Directives(sole_input="a/1"),
-    ('/wait ["ok",1.5,null,"send",true,["ok","yes",false,"","ann"],0,""]',): Directives(
+    ('/wait ["ok",1.5,null,"send",true,["ok","yes",false,"","ann",""],0,"",false,"","",0.0]',): Directives(
         wait=ValueWait("ok", 1.5, None, "send", True, SentValue("ok", "yes", False, user="ann"), 0)
     ),
     ("fit", "/only a=1", "/probe"): Directives(again=("fit",), only=("a=1",), is_probe=True),
@@ -41,6 +41,11 @@ NEEDS = {
 def test_directives_are_read_and_written_as_their_words(words: tuple[str, ...]) -> None:
     assert job_adapter.read_directives(words) == DIRECTIVES[words]
     assert job_adapter.write_directives(DIRECTIVES[words]) == words
+
+
+def test_the_wait_of_the_previous_release_is_read() -> None:
+    word = '/wait ["ok",1.5,null,"send",true,["ok","yes",false,"","ann"],0,""]'
+    assert job_adapter.read_directives((word,)) in [each for each in DIRECTIVES.values() if each.wait]
 
 
 @pytest.mark.parametrize("name", Directives.__struct_fields__)

@@ -5,6 +5,7 @@ from meshflow.core.owner.suspended_callers import must_end
 from meshflow.core.owner.task_states import AWAITING, ENDED, PAUSED, RUNNING, SUSPENDED, UPSTREAM
 from meshflow.core.run.holders import tasks_below
 from meshflow.errors import PeerError
+from meshflow.ids import NodeId
 from meshflow.protocol import wire
 from meshflow.protocol.messages import Signal, SignalAnswer
 from meshflow.protocol.noted_adapter import CallerSuspended, as_noted
@@ -52,16 +53,17 @@ def _has_work_in_progress(dag: DagOwner, holder: int) -> bool:
             cannot_restart = task in fold.calls.holds and fold.tasks.shapes[task].at_most_once
             if cannot_restart or task not in dag.calls.waiters:
                 return True
-        elif state not in _IDLE and _can_run(dag, task):
+        elif state not in _IDLE and _can_run(dag, task, fold.started_on[holder][2]):
             return True
     return False
 
 
-def _can_run(dag: DagOwner, task: int) -> bool:
-    """A borrower may wait for its turn behind a caller that waits for days."""
+def _can_run(dag: DagOwner, task: int, draining: NodeId) -> bool:
+    """A borrower may wait for its turn behind a caller that waits for days. The dispatcher may not know that the
+    holder's node drains."""
     fold = dag.fold
     loans = fold.needs.of(task, fold.tasks.shapes[task]).borrowed
     taken = [loan for each in dag.calls.waiters for loan in fold.needs.of(each, fold.tasks.shapes[each]).borrowed]
     if {(each.name, each.lender) for each in loans} & {(each.name, each.lender) for each in taken}:
         return False
-    return any(dag.placement.allows(task, member.id) for member in dag.members)
+    return any(dag.placement.allows(task, member.id) for member in dag.members if loans or member.id != draining)
