@@ -179,3 +179,16 @@ def test_the_entry_of_a_dead_owner_makes_no_deadlock(lab):
     runs = [lab.submit("long", "b"), lab.submit("nests", "a", "b")]
     lab.finish(*runs)
     assert [run.state for run in runs] == [State.COMPLETED] * 2
+
+
+def test_a_draining_owner_suspends_a_holder_whose_calls_no_other_node_can_run(lab):
+    mesh = lab.mesh
+    mesh.reset()
+    node = mesh.start()
+    mesh.equip(node, Capacity(offers=(("stage", 1),)), Instruments())
+    mesh.start("other")
+    run = lab.submit("scan", "stage")
+    mesh.work_until(Path("../effects").exists)
+    mesh.work_until(lambda: "m2" in Path("../effects").read_text())
+    mesh.drain(node)
+    assert not mesh.has_ended(run)
