@@ -47,6 +47,8 @@ from tests.attempts.inline_mesh import Ended, Signal, run_attempt
 from tests.core.builders import member
 
 PATIENCE_S = 60
+GRACE_S = 1
+"""Until SIGKILL, as for a caller that is cleaning up already, and so ignores a further SIGTERM."""
 NODE_STOPPED = Outcome(Cause.KILLED, "the node has stopped")
 
 
@@ -203,7 +205,10 @@ class MemoryMesh(OfflineMesh):
             self.interrupted.add(process.job.name)
             process.kill_outcome = NODE_STOPPED
             os.kill(process.pid, signal.SIGTERM)
-        self.work_until(lambda: all(each.kill_outcome is not NODE_STOPPED for each in self._busy))
+        kill_at = time.monotonic() + GRACE_S
+        self.work_until(
+            lambda: time.monotonic() > kill_at or all(each.kill_outcome is not NODE_STOPPED for each in self._busy)
+        )
         self._leave(node)
 
     def drain(self, node):

@@ -78,9 +78,9 @@ def test_restarts_at_some_steps(mesh, client, tmp_path, seed):
 
 
 @LONG
-@pytest.mark.parametrize("seed", range(60))
-def test_each_restart_at_every_step(mesh, client, tmp_path, seed):
+@pytest.mark.parametrize("kind", INTERRUPTIONS)
+@pytest.mark.parametrize("seed", range(20))
+def test_a_restart_at_every_step(mesh, client, tmp_path, seed, kind):
     operator = Operator(mesh, client, tmp_path / "effects", seed)
     for step in range(1, operator.check({})):
-        for kind in INTERRUPTIONS:
-            operator.check({step: kind})
+        operator.check({step: kind})

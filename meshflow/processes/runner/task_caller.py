@@ -420,7 +420,8 @@ class TaskCaller:
         try:
             await future
         except asyncio.CancelledError:
-            if key in self._cleanups and self._is_told_to_end and not future.cancels_call:
+            is_cleaning_up = key in self._cleanups and self._is_told_to_end and self._termination.allows_calls()
+            if is_cleaning_up and not future.cancels_call:
                 await self.ended(key)  # The task's main coroutine has ended before this one has cleaned up.
                 return
             if future.cancels_call and not any(each.is_awaited(key) for each in [*self._awaited.values()]):
