@@ -86,6 +86,7 @@ class HostInstruments(Instruments):
         file = try_lock(folder / _OFFERED)
         if file is not None:
             self._offered.enter_context(file)
+            self._offered.callback(_withdraw_offer, folder)
         return file is not None
 
     def acquire(self, unit: Unit, *, is_booked: bool = False) -> bool:
@@ -199,6 +200,12 @@ class HostInstruments(Instruments):
             pass
         except OSError as problem:
             self._warn(problem)
+
+
+def _withdraw_offer(folder: Path) -> None:
+    """An instrument that was never used leaves no file on its host."""
+    with suppress(OSError):
+        (folder / _OFFERED).unlink()
 
 
 def _holder_in(line: bytes) -> Attempt:
