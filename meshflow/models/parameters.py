@@ -11,7 +11,6 @@ from typing import Any, Self, Union
 
 from meshflow.config.yes_no import parse_bool
 from meshflow.errors import WorkflowArgumentError
-from meshflow.labels import without_secrets
 from meshflow.passwords import HIDDEN
 from meshflow.system.node_paths import as_node_path
 
@@ -189,6 +188,8 @@ class Option:
         """
         if not isinstance(given, str) or HIDDEN not in given or HIDDEN in repr(self._default):
             return False
+        from meshflow.labels import without_secrets  # Few task processes need it.
+
         redacted = without_secrets(self._default, self._name)
         if HIDDEN not in repr(redacted):
             return False
@@ -199,6 +200,8 @@ class Option:
         return False
 
     def _type_error(self, value: Any, expected: str) -> WorkflowArgumentError:
+        from meshflow.labels import without_secrets  # Few task processes need it.
+
         value = without_secrets(value) if isinstance(value, str) else value  # Before it is cut.
         if isinstance(value, str) and value.lower().endswith((".yaml", ".yml", ".json", ".toml")):
             expected += f"; for the content of a file, write --params {self._name}=FILE"

@@ -10,13 +10,13 @@ import os
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from functools import lru_cache
 from importlib.machinery import ModuleSpec
 from pathlib import Path
 from types import BuiltinFunctionType, FunctionType, MappingProxyType, MethodType, ModuleType
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from meshflow.errors import MeshflowError
 from meshflow.interpreter import user_code
@@ -31,7 +31,9 @@ from meshflow.sources.importer import ActiveSnapshot, Origin, activate
 from meshflow.sources.snapshot import Snapshot
 from meshflow.sources.source_files import PinnedFile, imports_of, pin_file
 from meshflow.sources.state import module_values, settings, unsent
-from meshflow.sources.state.changed_values import ProgramValues
+
+if TYPE_CHECKING:
+    from meshflow.sources.state.changed_values import ProgramValues
 
 MAIN = "__main__"
 
@@ -83,10 +85,16 @@ _snapshot_cache: "dict[tuple[object, ...], tuple[_SnapshotStamp, Snapshot, Origi
 """The last result of `snapshot`, because programs submit again and again; with the objects whose ids are in its key."""
 
 
-def _module_values(found: Snapshot | None) -> ProgramValues:
+def _values_of(files: Collection[str]) -> "ProgramValues":
+    from meshflow.sources.state.changed_values import ProgramValues  # Few task processes need it.
+
+    return ProgramValues(files)
+
+
+def _module_values(found: Snapshot | None) -> "ProgramValues":
     settings.watch()
     paths = {*map(_real, found.paths.values())} if found else set()
-    return ProgramValues({file for file in map(file_of, user_code.modules()) if _real(file) in paths})
+    return _values_of({file for file in map(file_of, user_code.modules()) if _real(file) in paths})
 
 
 def _snapshot(
@@ -270,7 +278,7 @@ class ProgramCode:
         self._trailer = b""
         self._trailer_fields: tuple[Origin | None, ProcessEnvironment] = None, ProcessEnvironment({}, [])
         """What is in it, besides the values in modules."""
-        self.values = ProgramValues(())
+        self.values = _values_of(())
         self._profile: Profile | None = None
         self._foreign: set[str] = set()
         """The installed packages that its own modules import."""

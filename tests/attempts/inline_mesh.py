@@ -167,6 +167,7 @@ def run_attempt(job, code, parent, folder):
         lambda snapshot: client.ask(GetBlob(snapshot, FILES)), lambda: code_folder, observer.paused
     )
     run_data.fetch_for_task = lambda key, size_bytes: None  # All values are inline.
+    task_notes.take()  # Other tests may have left some before the fork.
     observer.listen()
     host = MemoryHost.for_job(job, code, client)
     try:

@@ -171,7 +171,7 @@ def main():
 """
 
 
-def test_a_cancelled_await_times_out_again_and_an_orphaned_wait_is_cancelled(tmp_path):
+def test_a_cancelled_await_times_out_again_and_the_next_wait_stays_open(tmp_path):
     with running(tmp_path, "a") as mesh:
         run = mesh.submit(mesh.write("approval.py", APPROVAL))
         eventually((mesh.work / "asked on a").exists, "the first wait")
@@ -179,6 +179,6 @@ def test_a_cancelled_await_times_out_again_and_an_orphaned_wait_is_cancelled(tmp
         mesh.start("b")
         eventually((mesh.work / "asked on b").exists, "the second wait")
         (dag,) = run.view().dags.values()
-        assert [task.name for task in dag.tasks if not task.state.is_final] == ["ask", "ok_2"]
+        assert [task.name for task in dag.tasks if not task.state.is_final] == ["ask", "ok"]
         run.send("ok", 7)
         assert (finish(run), run.result()) == (State.COMPLETED, 7)

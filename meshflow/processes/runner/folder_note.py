@@ -11,7 +11,6 @@ from types import FrameType
 from typing import Any
 
 from meshflow.attempts.attempt import AttemptEnd
-from meshflow.core.run import notes
 from meshflow.dependencies import frames
 from meshflow.dependencies.literals import paths_in
 from meshflow.dependencies.paths import WORKING_FOLDER
@@ -83,6 +82,8 @@ class CallCheck:
                     self._tell()
 
     def _tell(self) -> None:
+        from meshflow.core.run import notes  # Few task processes need it.
+
         print(f"note: {notes.CALL_FOLDER.sentence([_both(self._folder, self._users)])}", file=sys.stderr)
         self._settle()
 
