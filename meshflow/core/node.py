@@ -46,6 +46,7 @@ from meshflow.protocol.blob_messages import BlobsDone, BlobsKept, BlobsNeeded, B
 from meshflow.protocol.catalog import LIMITS
 from meshflow.protocol.client_messages import (
     AskStatus,
+    AskWait,
     DiskSpace,
     Drain,
     Draining,
@@ -420,6 +421,8 @@ class Node:
                 return [Send(sender, replace(self.status_at(now, number), demand=self._runs.demand))]
             case AskStatus(number=number):
                 return [Send(sender, self.status_at(now, number))]
+            case AskWait():
+                return self._runs.find_wait(sender, message, now)
             case Health() if self.health is not None:
                 return [*self.health.handle(sender, message)]
             case RelayedNotice() | NoticeAck():

@@ -5,6 +5,7 @@ from typing import NamedTuple
 
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.attempts import Attempt
+from meshflow.protocol.inbox import FoundWait
 from meshflow.protocol.member import Member
 from meshflow.protocol.records import Batch
 from meshflow.protocol.replicas import Replica
@@ -99,6 +100,29 @@ class AskStatus(Struct, tag=23):
     """Before you answer, read the record of this workflow run, and obey its pause."""
     reloads_limits: bool = False
     """Before you answer, read the limits of the mesh."""
+
+
+class AskWait(Struct, tag=213):
+    """Which wait of this dag run would get a value with this name, ID and key? Answered by WaitAnswer."""
+
+    number: int
+    run: RunId
+    name: str
+    id: str = ""
+    key: str = ""
+
+
+class WaitAnswer(Struct, tag=214):
+    """What the owner knows after the first `inbox_count` values of the inbox."""
+
+    number: int
+    is_owner: bool = True
+    found: FoundWait | None = None
+    """The wait with the ID. Without an ID: the wait that has got the value with the key if the key was used, or else
+    the oldest open wait with the name."""
+    inbox_count: int = 0
+    key_seq: int | None = None
+    """The position of the value with the key."""
 
 
 class AskVitals(Struct, tag=54):

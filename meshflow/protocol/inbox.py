@@ -1,5 +1,7 @@
 """The values that are sent to a run, and the tasks that wait for them (`docs/internals/waiting.md`)."""
 
+from typing import NamedTuple
+
 from meshflow.ids import RunId, dag_run_id, short_digest, workflow_of
 from meshflow.protocol.structs import Struct
 
@@ -54,6 +56,19 @@ class ValueWait(Struct, tag=176):
     def subject(self) -> str:
         """The name, and what the wait is about, for a sentence."""
         return f"{self.name!r} about {self.about!r}" if self.about else repr(self.name)
+
+
+class FoundWait(NamedTuple):
+    """A wait, as a sender needs to know it."""
+
+    wait: ValueWait
+    task: str
+    label: str
+    type: str
+    has_ended: bool
+    """Whether its task or run has ended."""
+    open_count: int
+    """The number of open waits in its dag run that match the value, with this one. 0: it is closed."""
 
 
 def wait_id(dag_run: RunId, task: int) -> str:

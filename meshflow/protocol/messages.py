@@ -11,6 +11,7 @@ from meshflow.protocol.blob_messages import AskBlob, BlobAt, BlobsDone, BlobsKep
 from meshflow.protocol.client_messages import (
     AskStatus,
     AskVitals,
+    AskWait,
     Drain,
     Draining,
     Health,
@@ -21,6 +22,7 @@ from meshflow.protocol.client_messages import (
     StoreAnswers,
     StoreAsk,
     Vitals,
+    WaitAnswer,
     Watch,
     Watched,
 )
@@ -435,4 +437,6 @@ Message = (
     | PermitsGranted
     | RelayedNotice
     | NoticeAck
+    | AskWait
+    | WaitAnswer
 )

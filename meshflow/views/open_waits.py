@@ -1,10 +1,10 @@
 """The waits of a run that need a value, as people and programs see them."""
 
-from collections import deque
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from meshflow.protocol.inbox import ValueWait, wait_id
+from meshflow.core.run.unanswered import unanswered
+from meshflow.protocol.inbox import FoundWait, SentValue, ValueWait, wait_id
 from meshflow.protocol.noted_adapter import with_values
 from meshflow.protocol.records import Batch
 from meshflow.protocol.structs import replace
@@ -45,36 +45,64 @@ def _completed(wait: ValueWait, dag: DagView, task: int) -> ValueWait:
 
 def open_waits(view: RunView, inbox: Sequence[Batch], now: float) -> list[OpenWait]:
     """The waits for which the inbox has no value. Those of a dag run are in the order in which they get values."""
-    return [] if view.state.is_final else [wait for dag in view.dags.values() for wait in _of_dag(dag, inbox, now)]
+    found = []
+    for dag in () if view.state.is_final else view.dags.values():
+        waits = dict(begun_waits(dag))
+        tasks = _open_tasks(dag, waits, inbox, now)
+        found += [as_open(dag.name, _describe(view, dag, task, waits[task], 1)) for task in tasks]
+    return found
 
 
-def _of_dag(dag: DagView, inbox: Sequence[Batch], now: float) -> Iterator[OpenWait]:
-    waits = sorted(begun_waits(dag), key=lambda each: each[1].since)
-    used = {wait.seq for _, wait in waits}
+def find_waits(
+    view: RunView, inbox: Sequence[Batch], sent: SentValue, key_seq: int | None, now: float
+) -> dict[str, FoundWait]:
+    """What the owner of each dag run would find for a value (`WaitAnswer`)."""
+    found = {}
+    for dag in view.dags.values():
+        waits = dict(begun_waits(dag))
+        open_tasks = [] if view.state.is_final else _open_tasks(dag, waits, inbox, now)
+        if sent.context:
+            tasks = [task for task, wait in waits.items() if wait.id == sent.context]
+        elif key_seq is not None:
+            tasks = [task for task, wait in waits.items() if wait.seq == key_seq]
+        else:
+            tasks = [task for task in open_tasks if waits[task].name == sent.name]
+        if tasks:
+            found[dag.name] = _describe(view, dag, tasks[0], waits[tasks[0]], len({*tasks} & {*open_tasks}))
+    return found
+
+
+def as_open(dag: str, found: FoundWait) -> OpenWait:
+    """The public form of a wait in the dag run with this name."""
+    wait = found.wait
+    return OpenWait(
+        id=wait.id or None,
+        name=wait.name,
+        about=wait.about,
+        task=found.task,
+        label=found.label,
+        dag=dag,
+        type=found.type,
+        since=wait.since,
+        until=wait.until,
+        command=wait.command,
+    )
+
+
+def _describe(view: RunView, dag: DagView, number: int, wait: ValueWait, open_count: int) -> FoundWait:
+    task = dag.tasks[number]
+    has_ended = task.state.is_final or view.state.is_final
+    return FoundWait(wait, task.name, task.label, dag.spec_of(number).wait_type, has_ended, open_count)
+
+
+def _open_tasks(dag: DagView, waits: dict[int, ValueWait], inbox: Sequence[Batch], now: float) -> list[int]:
+    used = {wait.seq for wait in waits.values()}
     addressed = set()
-    sent_at: dict[str, deque[float]] = {}
+    sent_at: dict[str, list[float]] = {}
     for batch, value in with_values(each for each in inbox if each.seq not in used):
         if value.context:
             addressed.add(value.context)
         else:
-            sent_at.setdefault(value.name, deque()).append(batch.at)
-    for number, wait in waits:
-        task = dag.tasks[number]
-        if wait.is_over or task.state.is_final or wait.id in addressed or wait.context in addressed:
-            continue
-        times = sent_at.get(wait.name)
-        if times and (wait.until is None or times[0] <= wait.until):
-            times.popleft()
-        elif wait.until is None or now <= wait.until:
-            yield OpenWait(
-                id=wait.id or None,
-                name=wait.name,
-                about=wait.about,
-                task=task.name,
-                label=task.label,
-                dag=dag.name,
-                type=dag.spec_of(number).wait_type,
-                since=wait.since,
-                until=wait.until,
-                command=wait.command,
-            )
+            sent_at.setdefault(value.name, []).append(batch.at)
+    unfinished = {task: wait for task, wait in waits.items() if not (wait.is_over or dag.tasks[task].state.is_final)}
+    return [*unanswered(unfinished, addressed, sent_at, now)]

@@ -7,6 +7,10 @@ import pytest
 
 from meshflow import NotFound, WaitClosed
 from meshflow.errors import UsageError
+from meshflow.protocol.inbox import SentValue
+from meshflow.protocol.requests import ReadLog
+from meshflow.session.connection.mesh import Mesh
+from meshflow.session.runs.wait_lookup import WaitLookup
 from tests.system.real_mesh import PATIENCE_S, eventually, finish
 
 pytestmark = pytest.mark.system
@@ -26,6 +30,10 @@ def invoices():
 @task
 def judge(sample):
     return wait_for("approval").result()
+
+@task
+def delegate(sample):
+    return judge(sample).result()
 
 @task
 def impatient():
@@ -132,6 +140,36 @@ def test_the_waits_of_a_map_can_be_chosen(calm_pair, caplog):
         run.send("approval", "late", id=waits[0].id)
     run.send("approval", waits[1].label, id=waits[1].id)
     assert run.result(timeout=PATIENCE_S) == ["sample=a", "sample=b", "sample=c"]
+
+
+def test_answers_and_refusals_read_no_log_and_agree_with_it(calm_pair, monkeypatch):
+    run = submit(calm_pair, "[judge.map(['a', 'b']), wait_for('count', type=int), delegate('c')]")
+    waits = asked(run, "", "", "", "")
+    count = next(wait for wait in waits if wait.name == "count")
+    reads = []
+    perform = Mesh.perform
+
+    def counted(mesh, requests):
+        reads.extend(each for each in requests if isinstance(each, ReadLog) and each.run.startswith(run.id))
+        return perform(mesh, requests)
+
+    for sent in (SentValue("approval", "", False), *(SentValue(each.name, "", False, each.id) for each in waits)):
+        assert WaitLookup(run, sent)._ask_owners() == WaitLookup(run, sent)._read_logs()
+    monkeypatch.setattr(Mesh, "perform", counted)
+    with pytest.raises(UsageError, match="a whole number"):
+        run.send("count", "many")
+    with pytest.raises(UsageError, match="not for 'approval'"):
+        run.send("approval", 1, id=count.id)
+    for _ in range(2):
+        run.send("count", 1, id=count.id, key="k")
+        run.send("approval", True)
+    with pytest.raises(WaitClosed, match="already answered"):
+        run.send("count", 2, id=count.id)
+    with pytest.raises(UsageError, match="needs another key"):
+        run.send("count", 2, id=count.id, key="k")
+    assert {(each.run, each.max_bytes) for each in reads} == {(f"{run.id}/inbox", 1)}
+    asked(run, "")
+    run.cancel()
 
 
 def test_a_handle_as_the_subject_orders_the_wait(calm_pair):

@@ -54,6 +54,7 @@ from meshflow.protocol.asks import (
 )
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.blob_messages import BlobsKept, BlobsNeeded
+from meshflow.protocol.client_messages import AskWait, WaitAnswer
 from meshflow.protocol.effects import Ask, Effect, Emit, Send
 from meshflow.protocol.events import RunClaimed, RunFinished, RunLost
 from meshflow.protocol.graph import DagDefinition, WorkflowSpec
@@ -246,6 +247,16 @@ class Owner:
             self._repeat_lookup[run] = sender  # the data that is being read may be older than the hint
             return []
         return [self._asks.ask(RunLookup(run), LoadRun(run))]
+
+    def find_wait(self, sender: NodeId, ask: AskWait, now: float) -> list[Effect]:
+        """Answer a client that sends a value, once the log has all that the answer tells."""
+        dag = self._dags.get(ask.run)
+        if dag is None or dag.fold.is_done:
+            return [Send(sender, WaitAnswer(ask.number, is_owner=False))]
+        waits = dag.scheduler.value_waits
+        dag.log.add(then=[Send(sender, waits.find(ask, self._wall.at(now)) if waits else WaitAnswer(ask.number))])
+        self._agenda.touch(ask.run)
+        return []
 
     def owned_elsewhere(self, sender: NodeId, message: Owned) -> None:
         """`sender` manages a run that may be connected with runs of this node."""

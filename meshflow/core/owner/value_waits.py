@@ -18,8 +18,10 @@ from collections.abc import Iterator, Sequence
 from meshflow.core.owner.task_states import AWAITING, TaskStates
 from meshflow.core.owner.value_order import BlockedOn, Received, ValueOrder
 from meshflow.core.owner.wait_contexts import WaitContexts
+from meshflow.core.owner.wait_index import WaitIndex
 from meshflow.core.run.dagrun import DagRun
 from meshflow.ids import RunId, workflow_of
+from meshflow.protocol.client_messages import AskWait, WaitAnswer
 from meshflow.protocol.inbox import ValueWait, inbox_of, wait_id
 from meshflow.protocol.noted_adapter import (
     WaitChanged,
@@ -46,12 +48,11 @@ class ValueWaits:
         self._order = ValueOrder(fold, self._values)
         self._changed: dict[str, None] = {}
         """The names with new waits or values."""
-        self._used = {wait.seq: None for wait in fold.value_waits.values()}
         self._contexts = WaitContexts(fold)
-        self._tasks_by_id: dict[str, int] = {}
         self._addressed: dict[str, Received] = {}
         """The values for one wait, by its ID. Those that a retry has brought along come first in the inbox, and are
         here by their contexts."""
+        self._index = WaitIndex(fold, self._values, self._addressed, self._order.assigned)
         self._unchecked: list[int] = []
         """The waits that were not looked up among these."""
         self._orphans: dict[int, None] = {}
@@ -180,21 +181,30 @@ class ValueWaits:
     def _enqueue(self, task: int, wait: ValueWait) -> None:
         heapq.heappush(self._waiting.setdefault(wait.name, []), (wait.since, task))
         self._unchecked.append(task)
-        self._tasks_by_id[wait.id] = task
+        self._index.add(task, wait)
         if wait.until is not None:
             heapq.heappush(self._deadlines, (wait.until, task))
         self._changed[wait.name], self.wants_read = None, True
 
     def _end(self, task: int, received: Received | None) -> WaitChanged:
         wait = replace(self._fold.value_waits[task], is_over=True)
-        return WaitChanged(
-            task, replace(wait, value=received.value, seq=received.seq, sent_at=received.sent_at) if received else wait
-        )
+        if received:
+            wait = replace(wait, value=received.value, seq=received.seq, sent_at=received.sent_at)
+        self._index.add(task, wait)
+        return WaitChanged(task, wait)
 
     def _timeout_at(self) -> float:
         return self._deadlines[0][0] - self._wall_offset_s if self._deadlines else math.inf
 
     # --- the inbox ---
+
+    def find(self, ask: AskWait, wall_at: float) -> WaitAnswer:
+        """The sender asks again if the inbox has more values than the answer covers."""
+        self.wants_read = True
+        found = self._index.find(ask, wall_at)
+        return WaitAnswer(
+            ask.number, found=found, inbox_count=self._next_seq, key_seq=self._index.key_seqs.get(ask.key)
+        )
 
     def request(self, now: float) -> ReadLog | None:
         """The read of the inbox that is due, if any. Its answer must go to `note_read`."""
@@ -210,16 +220,18 @@ class ValueWaits:
         self._reading_since = None
         for batch in batches:
             self._next_seq, self.wants_read = batch.seq + 1, True
-            if batch.seq in self._used or (value := sent_value(batch)) is None:
-                continue
-            self._add_value(Received(batch.seq, batch.at, value))
+            value = sent_value(batch)
+            if value is not None and value.key:
+                self._index.key_seqs[value.key] = batch.seq
+            if value is not None and batch.seq not in self._index.by_seq:
+                self._add_value(Received(batch.seq, batch.at, value))
 
     def _add_value(self, received: Received) -> None:
         value = received.value
         if value.context:
             self._addressed[value.context] = received
-            if value.context in self._tasks_by_id:
-                self._unchecked.append(self._tasks_by_id[value.context])
+            if value.context in self._index.by_id:
+                self._unchecked.append(self._index.by_id[value.context])
         else:
             bisect.insort(self._values.setdefault(value.name, deque()), received)
             self._changed[value.name] = None

@@ -105,6 +105,7 @@ class Call(Struct, frozen=False):
     facts: CallFacts | None
     survives_cancel: bool
     """Whether it cleans up, or is below such a call, and so runs in a cancelled run."""
+    label: str = ""
     has_failure: bool = False
     is_superseded: bool = False
     is_dropped: bool = False
@@ -227,6 +228,7 @@ class TaskCalls:
             open_count=count,
             lent=read_loans(entry.lent),
             facts=entry.facts,
+            label=entry.label,
             survives_cancel=(entry.facts is not None and entry.facts.is_cleanup) or self.survives_cancel(entry.caller),
             attempt=attempt,
         )

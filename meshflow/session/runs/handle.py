@@ -455,7 +455,7 @@ class RunHandle:
 
     def waits(self) -> "list[OpenWait]":
         """The waits of the run that need a value now."""
-        from meshflow.session.runs.sending import read_inbox
+        from meshflow.session.runs.wait_lookup import read_inbox
         from meshflow.views.open_waits import open_waits
 
         return open_waits(self.view(), read_inbox(self), time.time())

@@ -7,38 +7,36 @@ import difflib
 import os
 import re
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import Collection
 from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
 from meshflow.errors import MeshflowError, UsageError, WaitClosed
+from meshflow.ids import dag_run_name
 from meshflow.models.sent_values import pack_value, unpack_value
 from meshflow.protocol import wire
 from meshflow.protocol.graph import DagDefinition, TaskSpec, WorkflowSpec
-from meshflow.protocol.inbox import SentValue, inbox_of
+from meshflow.protocol.inbox import FoundWait, SentValue, inbox_of
 from meshflow.protocol.messages import RunOpen
 from meshflow.protocol.noted_adapter import (
     as_noted,
-    with_values,
 )
 from meshflow.protocol.records import Batch, Stop
-from meshflow.protocol.requests import Append, GetBlob, ListRuns, ReadLog
+from meshflow.protocol.requests import Append, GetBlob
 from meshflow.protocol.structs import replace
 from meshflow.rare_collection import rarely_collected
 from meshflow.session.connection.offline import OfflineMesh
-from meshflow.session.connection.subscriptions import RunSubscription
-from meshflow.views.open_waits import OpenWait, begun_waits, open_waits
+from meshflow.session.runs.wait_lookup import FIRST_BUILD_WITH_IDS, Findings, WaitLookup, open_dags, read_value
+from meshflow.views.open_waits import OpenWait, as_open, open_waits
 from meshflow.views.references import NotFound
-from meshflow.views.run import DagView, RunView
+from meshflow.views.run import RunView
 
 if TYPE_CHECKING:
     from meshflow.session.runs.handle import RunHandle
 
-_FIRST_BUILD_WITH_IDS = 11
 _MAX_KEY_CHARS = 1000
 _CONFIRM_S = 5.0
 """If a wait may close within this time, the sender waits as long for the decision of the owner."""
-_MANY_TASKS = 100
 _POLL_S = 0.05
 _SIMILARITY = 0.8
 _SUFFIX = re.compile(r"(?<=[\W_])[^\W_]$|\d+")
@@ -71,48 +69,27 @@ def send_value(
     sent = replace(pack_value(name, value), user=run.session._user(), context=id or "", key=key or "")
     if run.record.has_parts:
         raise UsageError(f"run {run.id} is a flow of flows; send the value to the run of one flow: meshflow runs")
-    mesh = run.session.mesh
-    logs = _take_logs(run)
-    inbox: list[Batch] = []
+    lookup = WaitLookup(run, sent)
     while True:
-        logs.refresh()
-        inbox += read_inbox(run, len(inbox))
-        for batch, earlier in with_values(inbox):
-            if earlier.key == key:
-                return _repeat(run, logs.view, sent, earlier, batch.seq)
-        now = time.time()
-        waits = open_waits(logs.view, inbox, now)
-        delivery = _by_id(run, logs.view, sent, waits, now) if id else _by_name(run, logs.view, sent, waits, force)
-        if _append(run, Batch(inbox_of(run.id), len(inbox), os.urandom(12).hex(), (as_noted(sent),), now)):
+        findings = lookup.look()
+        if findings.key_seq is not None:
+            return _repeat(run, lookup, findings, sent, findings.key_seq)
+        if id:
+            delivery = _by_id(run, findings, sent)
+        elif findings.waits:
+            delivery = _by_name(findings, sent)
+        else:
+            delivery = _for_later(run, lookup.view(), sent, force)
+        batch = Batch(inbox_of(run.id), findings.inbox_count, os.urandom(12).hex(), (as_noted(sent),), time.time())
+        if _append(run, batch):
             break
     with suppress(MeshflowError):  # The owners also read the inbox without a hint.
-        dags = run.session.ask(ListRuns(is_open=True, parent=run.id))
-        for record in dags if isinstance(dags, tuple) else ():
-            mesh.hint(RunOpen(record.run))
+        for record in open_dags(run):
+            run.session.mesh.hint(RunOpen(record.run))
     if id:
-        _confirm(logs, sent, len(inbox))
-    if logs.view.task_count >= _MANY_TASKS:
-        run._logs_for_send[:] = [logs]
+        _confirm(run, lookup, sent, batch.seq)
+    lookup.keep_logs()
     return delivery
-
-
-def _take_logs(run: "RunHandle") -> RunSubscription:
-    """Reading a large run takes seconds, so a further value continues where the last one has ended."""
-    with suppress(IndexError):
-        logs = run._logs_for_send.pop()
-        if logs.mesh is run.session.mesh:
-            return logs
-    return run.follow(with_output=False, with_events=False, mesh=run.session.mesh)
-
-
-def read_inbox(run: "RunHandle", start: int = 0) -> list[Batch]:
-    """The values that were sent to a run, from this position on."""
-    inbox: list[Batch] = []
-    while True:
-        batches = run.session.ask(ReadLog(inbox_of(run.id), start + len(inbox)))
-        if not (isinstance(batches, tuple) and batches):
-            return inbox
-        inbox += batches
 
 
 def _append(run: "RunHandle", batch: Batch) -> bool:
@@ -124,8 +101,15 @@ def _append(run: "RunHandle", batch: Batch) -> bool:
     return is_written
 
 
-def _repeat(run: "RunHandle", view: RunView, sent: SentValue, earlier: SentValue, seq: int) -> Delivery:
-    types = {spec.wait_type for spec, _ in _waits_of(run, view) if spec.wait_name == earlier.name}
+def _repeat(run: "RunHandle", lookup: WaitLookup, findings: Findings, sent: SentValue, seq: int) -> Delivery:
+    earlier = read_value(run, seq)
+    assert earlier is not None
+    if not findings.waits:
+        types = {spec.wait_type for spec, _ in _waits_of(run, lookup.view()) if spec.wait_name == earlier.name}
+    else:
+        types = {
+            each.type for each in findings.waits.values() if each.wait.seq == seq or each.wait.id == earlier.context
+        }
     type_name = types.pop() if len(types) == 1 else ""
     value = unpack_value(earlier, type_name)
     is_same = (sent.name, sent.wait_id) == (earlier.name, earlier.wait_id)
@@ -134,111 +118,95 @@ def _repeat(run: "RunHandle", view: RunView, sent: SentValue, earlier: SentValue
             f"the key {sent.key!r} was used for {earlier.name} = {value!r:.80}; another value or wait needs another key"
         )
     if sent.wait_id:
-        _has_arrived(view, sent, seq)
+        _has_arrived(_find(run, findings, sent), seq)
     return Delivery(value, "", is_repeat=True)
 
 
 # --- to one wait ---
 
 
-def _by_id(run: "RunHandle", view: RunView, sent: SentValue, waits: Sequence[OpenWait], now: float) -> Delivery:
-    dag, _ = _find(view, sent)
-    wait = next((each for each in waits if each.id == sent.wait_id), None)
-    if wait is None:
-        raise _closed(view, sent, now)
+def _by_id(run: "RunHandle", findings: Findings, sent: SentValue) -> Delivery:
+    found = _find(run, findings, sent)
+    if not found.open_count:
+        raise _closed(found)
     if run.record.stop is Stop.CANCEL:
         raise WaitClosed(f"run {run.id} is cancelled, so its waits take no value")
+    [dag] = findings.waits
     members = () if run.session.mesh.is_offline else run.session.mesh.living()
-    if any(each.name == dag.owner and each.build < _FIRST_BUILD_WITH_IDS for each in members):
-        raise UsageError(
-            f"node {dag.owner} manages run {run.id}, and its version knows no IDs of waits; upgrade it, or send the "
-            "value without the ID"
+    old_nodes = {each.id: each.name for each in members if each.build < FIRST_BUILD_WITH_IDS}
+    for record in open_dags(run) if old_nodes else ():
+        if dag_run_name(record.run) == dag and record.owner in old_nodes:
+            raise UsageError(
+                f"node {old_nodes[record.owner]} manages run {run.id}, and its version knows no IDs of waits; upgrade "
+                "it, or send the value without the ID"
+            )
+    return Delivery(unpack_value(sent, found.type), "", as_open(dag, found))
+
+
+def _find(run: "RunHandle", findings: Findings, sent: SentValue) -> FoundWait:
+    """The wait with the ID of a value."""
+    if not findings.waits:
+        raise NotFound(
+            f"run {run.id} has no wait with the ID {sent.context!r}; see its waits: meshflow status {run.id}"
         )
-    return Delivery(unpack_value(sent, wait.type), "", wait)
+    [found] = findings.waits.values()
+    if found.wait.name != sent.name:
+        raise UsageError(f"the wait {sent.wait_id} is for {found.wait.subject}, not for {sent.name!r}")
+    return found
 
 
-def _find(view: RunView, sent: SentValue) -> tuple[DagView, int]:
-    """The task of the wait with the ID of a value."""
-    for dag in view.dags.values():
-        for number, wait in begun_waits(dag):
-            if wait.id == sent.context:
-                if wait.name != sent.name:
-                    raise UsageError(f"the wait {sent.wait_id} is for {wait.subject}, not for {sent.name!r}")
-                return dag, number
-    raise NotFound(
-        f"run {view.run} has no wait with the ID {sent.context!r}; see its waits: meshflow status {view.run}"
-    )
-
-
-def _closed(view: RunView, sent: SentValue, now: float) -> WaitClosed:
-    dag, number = _find(view, sent)
-    task = dag.tasks[number]
-    wait = task.wait
-    assert wait is not None
-    if not wait.is_over and (task.state.is_final or view.state.is_final):
+def _closed(found: FoundWait) -> WaitClosed:
+    wait = found.wait
+    if not wait.is_over and found.has_ended:
         why = "was cancelled"
-    elif wait.value is None and (wait.is_over or (wait.until is not None and wait.until < now)):
+    elif wait.value is None and (wait.is_over or (wait.until is not None and wait.until < time.time())):
         why = "has timed out"
     else:
         why = "is already answered" + (f" by {wait.value.user}" if wait.value and wait.value.user else "")
-    return WaitClosed(f"the wait {sent.wait_id} for {wait.subject} {why}, so it is closed; your value is not used")
+    return WaitClosed(f"the wait {wait.id} for {wait.subject} {why}, so it is closed; your value is not used")
 
 
-def _has_arrived(view: RunView, sent: SentValue, seq: int) -> bool:
+def _has_arrived(found: FoundWait, seq: int) -> bool:
     """Whether the wait has got the value at this position of the inbox. Raises WaitClosed if it never will."""
-    dag, number = _find(view, sent)
-    task = dag.tasks[number]
-    assert task.wait is not None
-    if task.wait.seq != seq and (task.wait.is_over or task.state.is_final):
-        raise _closed(view, sent, time.time())
-    return task.wait.is_over
+    if found.wait.seq != seq and (found.wait.is_over or found.has_ended):
+        raise _closed(found)
+    return found.wait.is_over
 
 
-def _confirm(logs: RunSubscription, sent: SentValue, seq: int) -> None:
+def _confirm(run: "RunHandle", lookup: WaitLookup, sent: SentValue, seq: int) -> None:
     """The owner may have closed the wait while the value was on its way to the store."""
-    dag, number = _find(logs.view, sent)
-    wait = dag.tasks[number].wait
-    assert wait is not None
-    is_closing = logs.view.stopping is not None or (wait.until is not None and wait.until < time.time() + _CONFIRM_S)
-    until = time.monotonic() + (_CONFIRM_S if is_closing else 0.0)
-    while True:
-        logs.refresh()
-        if _has_arrived(logs.view, sent, seq) or time.monotonic() >= until:
-            return
+    found = _find(run, lookup.look(), sent)
+    is_due = found.wait.until is not None and found.wait.until < time.time() + _CONFIRM_S
+    until = time.monotonic() + (_CONFIRM_S if is_due or run.record.stop is not Stop.NONE else 0.0)
+    while not _has_arrived(found, seq) and time.monotonic() < until:
         time.sleep(_POLL_S)
+        found = _find(run, lookup.look(), sent)
 
 
 # --- to the next wait with a name ---
 
 
-def _by_name(run: "RunHandle", view: RunView, sent: SentValue, waits: Sequence[OpenWait], force: bool) -> Delivery:
+def _by_name(findings: Findings, sent: SentValue) -> Delivery:
+    first, *others = (as_open(dag, found) for dag, found in findings.waits.items())
+    count = sum(each.open_count for each in findings.waits.values())
+    receiver = "the oldest of each dag run" if others else f"the oldest, {first.about or first.label or first.task!r}"
+    warning = f"{count} waits for {first.name!r} are open, and the value goes to {receiver}; to choose, add --id (id=)"
+    return Delivery(unpack_value(sent, first.type), warning if count > 1 else "", first)
+
+
+def _for_later(run: "RunHandle", view: RunView, sent: SentValue, force: bool) -> Delivery:
     if view.state.is_final:
         raise UsageError(f"run {run.id} has ended ({view.state.value}), so it takes no value")
     name = sent.name
-    matching = [wait for wait in waits if wait.name == name]
-    if matching:
-        return Delivery(unpack_value(sent, matching[0].type), _ambiguity(matching), matching[0])
     known = _waits_of(run, view)
     names = sorted({spec.wait_name for spec, _ in known})
     if name not in names and not force:
-        for wait in waits:
+        for wait in open_waits(view, (), time.time()):
             if name in (wait.id, wait.task):
                 raise NotFound(f"{name!r} is a wait for {wait.name!r}; to answer it: {wait.command}")
         _check_spelling(run, name, names)
     types = {spec.wait_type for spec, is_open in known if is_open and spec.wait_name == name}
     return Delivery(unpack_value(sent, types.pop() if len(types) == 1 else ""), _warning(name, names))
-
-
-def _ambiguity(waits: Sequence[OpenWait]) -> str:
-    first, *others = waits
-    if not others:
-        return ""
-    receiver = f"the oldest, {first.about or first.label or first.task!r}"
-    if any(each.dag != first.dag for each in others):
-        receiver = "the oldest of each dag run"
-    return (
-        f"{len(waits)} waits for {first.name!r} are open, and the value goes to {receiver}; to choose, add --id (id=)"
-    )
 
 
 def _waits_of(run: "RunHandle", view: RunView) -> list[tuple[TaskSpec, bool]]:
