@@ -74,6 +74,7 @@ _NOTE_STARTS = {
     Topic.REPEATED_WRITES: "note: the retry has repeated finished calls that write files: ",
     Topic.OUT_OF_ORDER: "note: a retry has repeated calls after the calls that had followed their failures: ",
     Topic.IGNORED_VALUE: "note: a task has cancelled or left a wait whose value had arrived: ",
+    Topic.OVERTAKEN_VALUE: "note: a task has got values in another order than they were sent: ",
     Topic.UNFINISHED_CLEANUP: "note: the run has not waited for the clean-up of ",
     Topic.LOST_INSTRUMENT: (
         "note: interrupted tasks have made all their calls again, because another run may have used their instruments: "

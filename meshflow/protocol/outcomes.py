@@ -135,6 +135,7 @@ class Topic(Enum):
     REPEATED_WRITES = "repeated_writes"
     OUT_OF_ORDER = "out_of_order"
     IGNORED_VALUE = "ignored_value"
+    OVERTAKEN_VALUE = "overtaken_value"
     UNFINISHED_CLEANUP = "unfinished_cleanup"
     LOST_INSTRUMENT = "lost_instrument"
     NO_CLEANUP = "no_cleanup"

@@ -170,11 +170,11 @@ def read_inbox(run, values, now):
     """Let the owner read the inbox to its end, value by value. Returns the waits that are over."""
     scheduler = run.owner.scheduler
     batches = [Batch(inbox_of(RUN), seq, "", (Noted("", sent=value),), 0.0) for seq, value in enumerate(values)]
-    scheduler.release_awaiting(now, 0.0, run.owner.calls.blocked_on)
+    scheduler.release_awaiting(now, 0.0, run.owner.calls)
     for answer in [*([batch] for batch in batches), []]:
         scheduler.value_waits.request(now)
         scheduler.value_waits.note_read(answer)
-        scheduler.release_awaiting(now, 0.0, run.owner.calls.blocked_on)
+        scheduler.release_awaiting(now, 0.0, run.owner.calls)
     return [wait for wait in run.fold.value_waits.values() if wait.is_over]
 
 
@@ -212,7 +212,7 @@ def test_the_wait_that_has_begun_first_gets_the_first_value():
     run = running(call("work"), call("late", "work", wait_name="ok"), call("early", wait_name="ok"))
     read_inbox(run, [], 0.0)
     run.driven.report(finished(run.owner.active.get(CHILD)[0]))
-    run.owner.scheduler.release_awaiting(10_000.0, 0.0, run.owner.calls.blocked_on)
+    run.owner.scheduler.release_awaiting(10_000.0, 0.0, run.owner.calls)
     assert len(run.fold.value_waits) == 2
     assert read_inbox(run, [SentValue("ok", "1", False)], 10_000.0) == [run.fold.value_waits[CHILD + 2]]
 

@@ -169,6 +169,12 @@ class CallHandler:
             self._answer(waiter.sender, waiter.key, replace(answer, asks_if_blocked=not answer.ends))
         return not unsure
 
+    def is_idle(self, task: int) -> bool:
+        """Whether a blocked caller is known to do nothing until a call ends. If not, it is asked."""
+        if self._scheduler.states.codes[task] == SUSPENDED:
+            return self._fold.history.suspensions[task].timeout_s is None
+        return self.confirm_blocked([task])
+
     def _order_key(self, task: int) -> str:
         if CALLS not in self._fold.spec.reusing:
             return ""

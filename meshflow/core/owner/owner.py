@@ -691,7 +691,7 @@ class Owner:
                     self._watch_for_deadlock(run, now)
                 if waits := dag.scheduler.value_waits:
                     self._polled[run] = None
-                    dag.scheduler.release_awaiting(now, self._wall.offset_s, dag.calls.blocked_on)
+                    dag.scheduler.release_awaiting(now, self._wall.offset_s, dag.calls)
                     if request := waits.request(now):
                         effects.append(self._asks.ask(InboxRead(run, dag.log.epoch), request))
                 self.dispatcher.shares.invalidate(run)

@@ -68,7 +68,7 @@ from meshflow.protocol.waits import TaskState
 if TYPE_CHECKING:
     from meshflow.core.owner.removals import Removals
     from meshflow.core.owner.suspended_callers import SuspendedCallers
-    from meshflow.core.owner.value_order import BlockedOn
+    from meshflow.core.owner.value_order import Callers
     from meshflow.core.owner.value_waits import ValueWaits
 
 _ENTRY_BYTES = 96
@@ -318,13 +318,15 @@ class DagScheduler:
         if self.limits and (admitted := self.limits.release(now)):
             self._route(self.states.select(admitted, LIMITED))
 
-    def release_awaiting(self, now: float, wall_offset_s: float, blocked_on: "BlockedOn") -> None:
+    def release_awaiting(self, now: float, wall_offset_s: float, callers: "Callers") -> None:
         """Log the waits that begin or end. A task gets its value only after the log says which value that is."""
         released: dict[int, None] = {}
-        for entry in self.value_waits.entries(now, wall_offset_s, blocked_on) if self.value_waits else ():
+        for entry in self.value_waits.entries(now, wall_offset_s, callers) if self.value_waits else ():
             self.record(as_noted(entry), len(entry.wait.value.text.encode()) if entry.wait.value else 0)
             if entry.wait.is_over:
                 released[entry.task] = None
+        for note in self.value_waits.take_notes() if self.value_waits else ():
+            self.record(as_noted(note))
         if released:
             self.hold_until_logged([*released])
             self._route([*released])

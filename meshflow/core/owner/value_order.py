@@ -8,26 +8,41 @@ Invariants:
    cannot tell that of a caller with coroutines or threads, and gives such a caller some time to begin the other wait.
 3. No wait ends while a value that it could get instead is held for an older wait, which may yet be cancelled. The
    caller of the older wait may depend on the newer one, so this hold has a time limit, despite invariant 2.
+4. The run gets a note if a time limit has changed the order, or if a caller ends without a value that was held for it.
 """
 
 import heapq
 import math
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import NamedTuple
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import NamedTuple, Protocol
 
 from meshflow.core.run.dagrun import DagRun
+from meshflow.core.run.task_calls import Call
 from meshflow.protocol.inbox import SentValue
+from meshflow.protocol.outcomes import Note, Topic
 from meshflow.protocol.structs import Struct, field
 
-_OWN_WORK_S = 5.0
+_IDLE_S = 5.0
 """The time that a caller gets between two waits, if it seems to be idle."""
 
-_CALLED_WORK_S = 60.0
-"""The same while it is known to work on a value. The limit lets a later value stop work that does not end by itself."""
+_WORK_S = 60.0
+"""The same while it seems to work on a value. The limit lets a later value stop work that does not end by itself."""
 
-BlockedOn = Callable[[int], Sequence[str] | None]
-"""The keys of the calls on which a caller is blocked. Empty: they are unknown. None: it is not blocked."""
+_LOOP_S = 600.0
+"""The same while it makes calls, if it has waited for both names at once, as a loop over events does."""
+
+_ASK_S = 2.0
+
+
+class Callers(Protocol):
+    """What `CallHandler` knows of the processes of callers."""
+
+    def blocked_on(self, task: int) -> Sequence[str] | None:
+        """The keys of the calls on which a caller is blocked. Empty: they are unknown. None: it is not blocked."""
+
+    def is_idle(self, task: int) -> bool:
+        """Whether a blocked caller is known to do nothing until a call ends. If not, it is asked."""
 
 
 class Received(NamedTuple):
@@ -45,6 +60,13 @@ class _Receiver(Struct, frozen=False):
     is_stalled: bool = False
     passing: int | None = None
     """The task that has got the last value. Its job may not have ended."""
+    progress: tuple[int, ...] = ()
+    """The numbers of its calls and ends, when they were last seen to change."""
+    progress_at: float = -math.inf
+    ask_at: float = -math.inf
+    is_idle: bool = False
+    overtaker: Received | None = None
+    """The last value that it has got without being known to be blocked on it."""
 
 
 class ValueOrder:
@@ -54,6 +76,9 @@ class ValueOrder:
         self.assigned: dict[int, Received] = {}
         """The value of each wait that is held here."""
         self.due_at = math.inf
+        self._notes: list[Note] = []
+        self._missed: dict[int, int] = {}
+        """The waits that were cancelled while their values were held, by the positions of the values."""
         self._fold = fold
         self._unassigned = unassigned
         self._receivers: dict[int, _Receiver] = {}
@@ -81,7 +106,28 @@ class ValueOrder:
         receiver = self._receivers.setdefault(caller, _Receiver())
         receiver.last_waits[self._fold.value_waits[task].name] = task
         receiver.active_at = now
+        self._check_order(receiver, [self._fold.value_waits[task].name])
         return receiver
+
+    def _check_order(self, receiver: _Receiver, names: Iterable[str]) -> None:
+        later = receiver.overtaker
+        if later is None:
+            return
+        for name in names:
+            if name in self._unassigned and self._unassigned[name][0].seq < later.seq:
+                self._notes.append(Note(Topic.OVERTAKEN_VALUE, f"{later.value.name!r} before {name!r}"))
+                receiver.overtaker = None
+
+    def take_notes(self) -> list[Note]:
+        """The new notes of invariant 4."""
+        fold = self._fold
+        notes = self._notes
+        self._notes = []
+        for seq, task in [*self._missed.items()]:
+            if fold.states[fold.calls.of_task[task].caller].is_final:
+                del self._missed[seq]
+                notes.append(Note(Topic.IGNORED_VALUE, repr(fold.tasks.names[task])))
+        return notes if fold.ended is None else []
 
     def hold(self, task: int, received: Received) -> None:
         """Keep the value of a wait until `release`."""
@@ -90,6 +136,7 @@ class ValueOrder:
             caller = task
             self._receivers[task] = _Receiver()
         self.assigned[task] = received
+        self._missed.pop(received.seq, None)
         heapq.heappush(self._queues.setdefault(caller, []), (received.seq, task))
         if not received.value.context:
             self._holders.setdefault(received.value.name, deque()).append(task)
@@ -105,7 +152,9 @@ class ValueOrder:
             return values
         for received in [*values.values()]:
             values |= {task: self.assigned[task] for task in self._holders.pop(received.value.name, ())}
-        for task in values:
+        for task, received in values.items():
+            if self._fold.states[task].is_final and self._caller_of(task) is not None:
+                self._missed[received.seq] = task
             del self.assigned[task]
             self._blocking.pop(task, None)
         for queue in self._queues.values():
@@ -125,7 +174,7 @@ class ValueOrder:
             self._blocking[task] = None
             self.due_at = now
 
-    def release(self, now: float, blocked_on: BlockedOn) -> Iterator[tuple[int, Received]]:
+    def release(self, now: float, callers: Callers) -> Iterator[tuple[int, Received]]:
         """The waits that end now, with their values. Call `withdraw` first."""
         self.due_at = math.inf
         self._queues = {caller: queue for caller, queue in self._queues.items() if queue}
@@ -133,12 +182,16 @@ class ValueOrder:
             receiver = self._receivers[caller]
             if receiver.passing is not None and not self._fold.states[receiver.passing].is_final:
                 continue
-            keys = blocked_on(caller)
+            keys = callers.blocked_on(caller)
+            if self._unassigned and caller in self._fold.calls.callers:
+                self._observe(caller, callers, now)
+            head = queue[0][1]
             for _, task in queue:  # A value that is due takes the earlier ones along.
-                limit_s = _CALLED_WORK_S if task in self._blocking else math.inf
+                limit_s = _WORK_S if task in self._blocking else math.inf
                 due_at = receiver.active_at + min(self._delay_s(caller, task, keys), limit_s)
                 if due_at <= now:
-                    yield from self._release_head(caller, now)
+                    is_forced = self._delay_s(caller, head, keys) > 0
+                    yield from self._release_head(caller, now, is_forced=is_forced)
                     break
                 self.due_at = min(self.due_at, due_at)
             else:
@@ -146,7 +199,25 @@ class ValueOrder:
                     self.due_at = now  # `withdraw` must check the whole queue.
                 receiver.is_stalled = True
 
-    def _release_head(self, caller: int, now: float) -> Iterator[tuple[int, Received]]:
+    def _observe(self, caller: int, callers: Callers, now: float) -> None:
+        """Find out whether a caller with coroutines or threads still works."""
+        receiver = self._receivers[caller]
+        calls = self._fold.calls.callers[caller]
+        progress = (len(calls.made), len(calls.ended))
+        keys = callers.blocked_on(caller)
+        if progress != receiver.progress:
+            receiver.progress = progress
+            receiver.progress_at = now
+            receiver.ask_at = now + _ASK_S
+            receiver.is_idle = False
+        if keys is None or keys or receiver.is_idle:
+            return
+        if now >= receiver.ask_at:
+            receiver.is_idle = callers.is_idle(caller)
+            receiver.ask_at = now + _ASK_S
+        self.due_at = min(self.due_at, receiver.ask_at)
+
+    def _release_head(self, caller: int, now: float, *, is_forced: bool) -> Iterator[tuple[int, Received]]:
         """The earliest value of a caller, unless an earlier one with its name is held."""
         _, task = self._queues[caller][0]
         value = self.assigned[task].value
@@ -164,6 +235,9 @@ class ValueOrder:
         receiver.passing = task
         receiver.active_at = now
         receiver.is_stalled = False
+        if is_forced:
+            receiver.overtaker = self.assigned[task]
+            self._check_order(receiver, receiver.last_waits)
         yield task, self.assigned.pop(task)
 
     def _delay_s(self, caller: int, task: int, keys: Sequence[str] | None) -> float:
@@ -183,11 +257,31 @@ class ValueOrder:
             is_idle = keys is not None and all(
                 key in open_calls and fold.tasks.shapes[open_calls[key].result].takes_value for key in keys
             )
-            return 0.0 if is_idle else _CALLED_WORK_S
+            return 0.0 if is_idle else _WORK_S
         if keys is None or keys:
             return math.inf
-        is_expected = any(values[0].seq < seq and name in last_waits for name, values in self._unassigned.items())
-        is_working = next(reversed(open_calls.values())).result > max(last_waits.values())
-        if is_expected and is_working:
-            return _CALLED_WORK_S
-        return _OWN_WORK_S if is_expected or is_working else 0.0
+        return self._guess_delay_s(caller, task)
+
+    def _guess_delay_s(self, caller: int, task: int) -> float:
+        """The same behind an earlier value, if the caller has coroutines or threads."""
+        calls = self._fold.calls
+        receiver = self._receivers[caller]
+        open_calls = calls.callers[caller].open.values()
+        earlier = [
+            calls.of_task[receiver.last_waits[name]]
+            for name, values in self._unassigned.items()
+            if values[0].seq < self.assigned[task].seq and name in receiver.last_waits
+        ]
+        rivals = [wait for wait in earlier if not 0 < wait.ended_turn < calls.of_task[task].made_turn]
+        if any(self._may_handle(call, wait) for wait in rivals for call in open_calls):
+            return _LOOP_S
+        if rivals and not receiver.is_idle:
+            return min(_LOOP_S, max(0.0, receiver.progress_at - receiver.active_at) + _WORK_S)
+        if next(reversed(open_calls)).result > max(receiver.last_waits.values()):
+            return _WORK_S if earlier else _IDLE_S
+        return _IDLE_S if earlier and not receiver.is_idle else 0.0
+
+    def _may_handle(self, call: Call, wait: Call) -> bool:
+        """Whether a call may be part of the work on the value of a wait."""
+        is_wait = bool(self._fold.tasks.shapes[call.result].wait_name)
+        return call.made_turn > (wait.ended_turn if is_wait else wait.made_turn)

@@ -16,7 +16,7 @@ from collections import deque
 from collections.abc import Iterator, Sequence
 
 from meshflow.core.owner.task_states import AWAITING, TaskStates
-from meshflow.core.owner.value_order import BlockedOn, Received, ValueOrder
+from meshflow.core.owner.value_order import Callers, Received, ValueOrder
 from meshflow.core.owner.wait_contexts import WaitContexts
 from meshflow.core.owner.wait_index import WaitIndex
 from meshflow.core.run.dagrun import DagRun
@@ -27,6 +27,7 @@ from meshflow.protocol.noted_adapter import (
     WaitChanged,
     sent_value,
 )
+from meshflow.protocol.outcomes import Note
 from meshflow.protocol.records import Batch
 from meshflow.protocol.requests import ReadLog
 from meshflow.protocol.structs import replace
@@ -80,7 +81,7 @@ class ValueWaits:
         is_aside = task in self._new or task in self._orphans or task in self._overdue or task in self._order.assigned
         return is_aside or any(task == each for _, each in (*waiting, *self._deadlines))
 
-    def entries(self, now: float, wall_offset_s: float, blocked_on: BlockedOn) -> Iterator[WaitChanged]:
+    def entries(self, now: float, wall_offset_s: float, callers: Callers) -> Iterator[WaitChanged]:
         """The beginnings and ends of waits. The caller must record each entry before it takes the next one."""
         self._wall_offset_s = wall_offset_s
         if self._calls_revision != self._fold.calls.revision:
@@ -97,9 +98,13 @@ class ValueWaits:
         self._take_back_values()
         for task, received in self._pairs(now + wall_offset_s):
             self._order.hold(task, received)
-        for task, received in self._order.release(now, blocked_on):
+        for task, received in self._order.release(now, callers):
             yield self._end(task, received)
         yield from self._timeouts(now)
+
+    def take_notes(self) -> list[Note]:
+        """The warnings that `entries` has caused."""
+        return self._order.take_notes()
 
     def _take_back_values(self) -> None:
         withdrawn = self._order.withdraw(self._take_turn)

@@ -56,6 +56,10 @@ WORDINGS = {
     Topic.IGNORED_VALUE: Wording(
         "a task has cancelled or left a wait whose value had arrived: ", "the sender may think that it was used"
     ),
+    Topic.OVERTAKEN_VALUE: Wording(
+        "a task has got values in another order than they were sent: ",
+        "check its result; values with one name always keep their order",
+    ),
     Topic.UNFINISHED_CLEANUP: Wording("the run has not waited for the clean-up of ", "check it, and finish it by hand"),
     Topic.LOST_INSTRUMENT: Wording(
         "interrupted tasks have made all their calls again, because another run may have used their instruments: ",
