@@ -396,7 +396,7 @@ class Dispatcher:
     def demand(self, sender: NodeId, granted: int, received: int, now: float) -> None:
         """Update the running totals of a node. Jobs that were sent long ago and have never arrived no longer count
         against its credit."""
-        if sender not in self.members:
+        if sender not in self.members or granted < 0 or received < 0:
             return
         peer = self._peers.setdefault(sender, _Peer())
         for line in self._lines.values():
