@@ -20,7 +20,7 @@ from meshflow.protocol.graph import DagSpec, Edge
 from meshflow.protocol.records import State
 from meshflow.protocol.structs import Struct, field, replace
 from meshflow.rare_collection import rarely_collected
-from meshflow.views.run import DagView, TaskView
+from meshflow.views.run import DagView, TaskView, all_as_shown
 from meshflow.views.work import kept_tasks
 
 _MAX_UNGROUPED = 24
@@ -64,6 +64,11 @@ class Box(Struct, frozen=False):
     """Whether the arrows to it come from the callers of its tasks."""
     caught: int = 0
     """The number of its failed tasks whose callers have caught the error."""
+    shown_states: Counter[str] = field(default_factory=Counter)
+
+    def shown(self) -> "Box":
+        """With the states that people see (`as_shown`)."""
+        return replace(self, states=self.shown_states or self.states)
 
     @property
     def state(self) -> str:
@@ -255,6 +260,8 @@ def _count(box: Box, task: TaskView, tasks: Sequence[TaskView]) -> None:
         box.is_called = True
         box.caught += sum([each.is_caught for each in own])
     box.kept += len(kept_tasks(own))
+    shown = all_as_shown(own) if "queued" in box.states else own
+    box.shown_states.update([each.state._value_ for each in shown])
     box.all_started &= "stopped" not in box.states or all_started(own)
     box.tasks += [each.name for each in own[: _MAX_NAMED - len(box.tasks)]]
 

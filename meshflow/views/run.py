@@ -14,11 +14,11 @@ Invariants:
 """
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from datetime import UTC, datetime
 from typing import assert_never
 
-from meshflow.core.reasons import Stopping, all_started
+from meshflow.core.reasons import Stopping, all_started, awaited_value, is_suspended
 from meshflow.core.run.counts import Counts, state_of
 from meshflow.core.run.notes import WORDINGS, merged
 from meshflow.core.run.outcome import caused_by_task
@@ -70,7 +70,7 @@ from meshflow.queue.models import (
 )
 from meshflow.views.output import Line
 
-__all__ = ["DagView", "RunView", "TaskView", "event_outcome"]
+__all__ = ["DagView", "RunView", "TaskView", "all_as_shown", "event_outcome"]
 
 _MAX_NODES = 2
 
@@ -86,6 +86,17 @@ _END_EVENTS: dict[State, type[JobEvent]] = {
     State.CANCELLED: JobCancelledEvent,
     State.LOST: JobLostEvent,
 }
+
+
+def as_shown(task: TaskView) -> TaskView:
+    """A task for people. The log and JSON call waits, sleeps and suspended callers `queued`, but they need no slot."""
+    is_waiting = task.state is State.QUEUED and (awaited_value(task) or is_suspended(task))
+    return replace(task, state=State.WAITING) if is_waiting else task
+
+
+def all_as_shown(tasks: Iterable[TaskView]) -> list[TaskView]:
+    """`as_shown` of each, without a call for most tasks of a large run."""
+    return [as_shown(task) if task.state is State.QUEUED else task for task in tasks]
 
 
 @former_names(whole="summarize")
@@ -166,6 +177,12 @@ class DagView(TaskTable, frozen=False):
         if not task.instances:
             return task
         return self.combine(task, self.tasks[task.instances.start : task.instances.stop])
+
+    def shown(self, task: TaskView) -> TaskView:
+        """As `summarize`, for people."""
+        if not task.instances:
+            return as_shown(task)
+        return self.combine(task, all_as_shown(self.tasks[task.instances.start : task.instances.stop]))
 
     @staticmethod
     def combine(task: TaskView, own: list[TaskView]) -> TaskView:

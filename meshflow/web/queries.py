@@ -53,6 +53,7 @@ from meshflow.session.runs.processes import processes_of, running_tasks
 from meshflow.session.runs.summary import RunSummary, Summaries
 from meshflow.views.graph import critical_tasks, draw_run, stem, stems
 from meshflow.views.nodes import NodeReport, call_counts, find_problems, replication_in, waiting_by_queue
+from meshflow.views.run import all_as_shown
 from meshflow.views.timeline import Bar, Span, bars, lanes
 from meshflow.views.work import work_counts, work_of
 from meshflow.web.graph_layout import caption, layouts, shares, tooltip
@@ -187,7 +188,7 @@ def _waiting_since(view: "RunView") -> dict[str, list[float]]:
     for dag in view.dags.values():
         if dag.state is State.QUEUED:
             found.setdefault(dag.queue, []).append(dag.created_at)
-        for task in dag.tasks:
+        for task in all_as_shown(dag.tasks):
             if task.state is State.QUEUED and task.next_at is None:
                 found.setdefault(task.queue, []).append(task.queued_at or dag.created_at)
     return found
@@ -278,6 +279,9 @@ def run(context: QueryContext, request: QueryRequest) -> Document:
         content["first_failure"] = _first_failure(view)
         for dag, own in zip(content["dags"], view.dags.values(), strict=True):
             dag["states"] = own.states()
+            dag["shown_states"] = Counter(
+                [task.state._value_ for task in all_as_shown(own.tasks) if not task.instances]
+            )
             del dag["tasks"]
         return content
 
@@ -332,6 +336,8 @@ def tasks(context: QueryContext, request: QueryRequest) -> Document:
     with context.views.open(request.path_params["run"]) as cached:
         view = cached.view
         found = [(dag, _matching_tasks(dag, name, words)) for dag in view.dags.values()]
+        if shown := query.get("shown_state"):
+            found = [(dag, _shown_as(own, shown)) for dag, own in found]
         mapped = sum(bool(task.instances) for _, each in found for task in each)
         selected = islice(((dag, task) for dag, own in found for task in own), offset, None)
         waits = {} if view.state.is_final else wait_reasons(view, context.client.nodes())
@@ -339,12 +345,17 @@ def tasks(context: QueryContext, request: QueryRequest) -> Document:
             (own := task_document(dag, task))
             | {"reason": waits.get((dag.name, task.name)) or own["reason"], "run": view.run}
             | {
-                "summary": waits.get((dag.name, task.name))
-                or "caught: " * task.is_caught + dag.summarize(task).outcome.summary
+                "shown_state": (shown_task := dag.shown(task)).state.value,
+                "summary": waits.get((dag.name, task.name)) or "caught: " * task.is_caught + shown_task.outcome.summary,
             }
             for dag, task in islice(selected, _limit(request, _MAX_TASKS, 200))
         ]
     return listing("tasks", items, total=sum(len(each) for _, each in found), mapped=mapped)
+
+
+def _shown_as(tasks: list["TaskView"], state: str) -> list["TaskView"]:
+    pairs = zip(tasks, all_as_shown(tasks), strict=True)
+    return [task for task, shown in pairs if shown.state._value_ == state and not task.instances]
 
 
 def _matching_tasks(dag: "DagView", state: str, words: str) -> list["TaskView"]:
@@ -375,9 +386,11 @@ def _graphs(view: "RunView") -> Iterator[Document]:
                     "tasks": box.tasks,
                     "is_critical": box.is_critical,
                     "kept": box.kept,
-                    "caption": caption(box),
+                    "caption": caption(box.shown()),
                     "shares": shares(box),
-                    "tooltip": tooltip(box),
+                    "shown_state": box.shown().state,
+                    "shown_shares": shares(box.shown()),
+                    "tooltip": tooltip(box.shown()),
                     "is_builtin": box.is_builtin,
                 }
                 for box in drawing.boxes

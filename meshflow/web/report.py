@@ -72,7 +72,8 @@ def _answers(context: queries.QueryContext, run: "RunHandle") -> dict[str, Any]:
         answers[f"{address}/made"] = list_artifacts(client, cached.view, is_offline=True)
         all_tasks = [(dag, task) for dag in cached.view.dags.values() for task in dag.tasks]
         chosen = sorted(all_tasks, key=lambda pair: _relevance(pair[0].summarize(pair[1])))[:_MAX_TASKS]
-        items, mapped = [task_document(*pair) for pair in chosen], sum(bool(task.instances) for _, task in all_tasks)
+        items = [task_document(dag, task) | {"shown_state": dag.shown(task).state.value} for dag, task in chosen]
+        mapped = sum(bool(task.instances) for _, task in all_tasks)
         answers[f"{address}/tasks"] = listing("tasks", items, total=len(all_tasks), mapped=mapped)
         events = cached.attempts([(dag.name, task.name) for dag, task in chosen])
         reports = [] if cached.view.state.is_final else client.nodes()
@@ -95,7 +96,7 @@ def _plain(run: Document, tasks: Document) -> str:
     lines = [f"{key}: {run[key]}" for key in ("name", "id", "state", "reason", "arguments", "started_at", "ended_at")]
     lines.append(f"tasks: {run['counts']['done']} of {run['counts']['total']} done")
     for each in tasks["items"]:
-        words = (f"{each['state']:10}", f"{each['dag']}/{each['name']}", each["label"], each["reason"])
+        words = (f"{each['shown_state']:10}", f"{each['dag']}/{each['name']}", each["label"], each["reason"])
         lines.append(" ".join(filter(None, words)))
     return "\n".join(lines).encode(errors="replace").decode()
 

@@ -1,5 +1,6 @@
 """An answer belongs to one wait, and values arrive in the order in which they were sent."""
 
+import json
 import shlex
 from concurrent.futures import ThreadPoolExecutor
 
@@ -8,6 +9,7 @@ import pytest
 from meshflow import NotFound, WaitClosed
 from meshflow.errors import UsageError
 from meshflow.protocol.inbox import SentValue
+from meshflow.protocol.outcomes import Cause, Topic
 from meshflow.protocol.requests import ReadLog
 from meshflow.session.connection.mesh import Mesh
 from meshflow.session.runs.wait_lookup import WaitLookup
@@ -16,7 +18,7 @@ from tests.system.real_mesh import PATIENCE_S, eventually, finish
 pytestmark = pytest.mark.system
 
 SCRIPT = """
-import asyncio
+import asyncio, os, time
 from meshflow import sleep, task, wait, wait_for, workflow
 
 @task
@@ -71,6 +73,32 @@ async def async_cart():
             return items
         items.append(await same(item.result()))
         await sleep(0)
+
+@task(suspend=True)
+def patient(sample):
+    return wait_for("approval").result()
+
+@task
+def occupy():
+    print("busy")
+    time.sleep(3600)
+
+@task
+async def hurried(flag):
+    try:
+        async with asyncio.timeout(None) as limit:
+            approval = wait_for("go")
+            busy = occupy()
+            asyncio.create_task(expire(limit, flag))
+            return await approval
+    except TimeoutError:
+        busy.cancel()
+        return "late"
+
+async def expire(limit, flag):
+    while not os.path.exists(flag):
+        await asyncio.sleep(0.02)
+    limit.reschedule(0)
 
 @workflow
 def answers():
@@ -188,3 +216,29 @@ def test_a_checkout_stays_behind_the_items(calm_pair, cart):
         run.send(name, value)
     run.resume()
     assert run.result(timeout=PATIENCE_S) == [*range(5)]
+
+
+def test_people_see_waits_sleeps_and_suspended_callers_as_waiting(calm_pair):
+    run = submit(calm_pair, "[patient.map(['a']), sleep('3d')]")
+    eventually(lambda: any(task.outcome.cause is Cause.SUSPENDED for task in run.view().tasks), "it is suspended")
+    text = calm_pair.cli("status", run.id).stdout
+    states = dict(line.split()[:2] for line in text.splitlines() if len(line.split()) > 1)
+    names = ("patient", "patient[0]", "sleep", "approval")
+    assert {states[name] for name in names} == {"waiting"}
+    [dag] = json.loads(calm_pair.cli("status", run.id, "-o", "json").stdout)["dags"]
+    assert {task["state"] for task in dag["tasks"] if task["name"] in names} == {"queued"}
+    run.cancel()
+
+
+def test_a_timeout_warns_of_a_value_that_has_found_no_slot(mesh, tmp_path):
+    mesh.start("a", slots=1)
+    mesh.await_ready()
+    flag = tmp_path / "expired"
+    run = submit(mesh, f"hurried({str(flag)!r})")
+    eventually(lambda: [*run.logs()], "the slot is busy")
+    run.send("go", True)
+    eventually(lambda: any(task.wait and task.wait.is_over for task in run.view().tasks), "the wait has its value")
+    flag.touch()
+    assert run.result(timeout=PATIENCE_S) == "late"
+    assert Topic.IGNORED_VALUE in [note.topic for note in run.view().task_notes]
+    assert "whose value had arrived: 'go'" in mesh.cli("status", run.id).stdout

@@ -91,15 +91,16 @@ def _label(box: Box) -> str:
 
 def _states(box: Box) -> str:
     """The states of its tasks in words; empty if nothing has happened to them yet."""
-    if len(box.states) > 1 or box.caught:
-        return ", ".join(f"{count} {state}" for state, count in box.states.items()) + (
+    shown = box.shown()
+    if len(shown.states) > 1 or box.caught:
+        return ", ".join(f"{count} {state}" for state, count in shown.states.items()) + (
             f" ({box.caught} caught)" if box.caught else ""
         )
-    return "" if box.state == "waiting" else box.state
+    return "" if box.state == "waiting" else shown.state
 
 
 def _fill(box: Box) -> str:
-    return _FILLS.get(STATE_COLORS.get(box.state, ""), "#ffffff")
+    return _FILLS.get(STATE_COLORS.get(box.shown().state, ""), "#ffffff")
 
 
 def as_text(drawings: Mapping[str, Drawing]) -> str:

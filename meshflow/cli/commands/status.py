@@ -243,10 +243,11 @@ def _most_urgent(tasks: Sequence[TaskView]) -> set[int]:
 def _call_summaries(dag: DagView) -> list[TaskView]:
     """A row for the calls of each function by each caller."""
     from meshflow.views.call_groups import call_groups
+    from meshflow.views.run import all_as_shown
 
     rows = []
     for group in call_groups(dag)[:_MAX_TASKS]:
-        members = group.members(dag)
+        members = all_as_shown(group.members(dag))
         words = Counter("caught" if each.is_caught else each.state.value for each in members)
         tally = Outcome(Cause.NONE, ", ".join(f"{count} {word}" for word, count in words.most_common()))
         settled = [replace(each, state=State.COMPLETED) if each.is_caught else each for each in members]
@@ -260,7 +261,7 @@ def _rows(
     took = None if dag.started_at is None else max(0.0, (dag.ended_at or now) - dag.started_at)
     rows: list[tuple[str, ...]] = [(dag.name, dag.state.value, dag.owner, "", dag.queue, seconds(took), "", dag.reason)]
     for own in tasks:
-        task = dag.summarize(own) if own.instances else own
+        task = dag.shown(own) if own.instances or own.state is State.QUEUED else own
         took = None if task.started_at is None else max(0.0, (task.ended_at or now) - task.started_at)
         reason = (waits and waits.get((dag.name, task.name))) or without_repeated_error(task.outcome)
         if not reason and task.wait and task.wait.value and task.wait.value.user:

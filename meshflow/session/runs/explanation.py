@@ -244,7 +244,7 @@ def _explain_same_name(
     name: str, found: Sequence[tuple[DagView, int]], explain_task: Callable[[DagView, int], Reason]
 ) -> Reason:
     """The reason for tasks of one name in several dag runs: their states, and the reasons of those that matter most."""
-    tasks = [dag.summarize(dag.tasks[place]) for dag, place in found]
+    tasks = [dag.shown(dag.tasks[place]) for dag, place in found]
     states = [task.state for task in tasks]
     first = state_of(states, all_started=all_started(tasks))
     chosen = [each for each, state in zip(found, states, strict=True) if state is first][:_MAX_SAME_NAME]

@@ -66,7 +66,7 @@ function keptAnswer(address) {
   const only = (list, fits) => { const items = list.items.filter(fits); return { ...list, items, total: items.length === list.items.length ? list.total : items.length }; };
   const isOwn = each => !task || `${each.dag}/${each.task}` === task;
   if (found.kind === "made") return { ...found, results: only(found.results, isOwn), files: only(found.files, isOwn), notebooks: only(found.notebooks, isOwn) };
-  if (found.kind === "tasks") return only(found, each => [null, "", each.instances ? "" : each.state].includes(query.get("state")) && `${each.dag}/${titled(each.name, each.label)}`.toLowerCase().includes((query.get("q") || "").toLowerCase()));
+  if (found.kind === "tasks") return only(found, each => [null, "", each.instances ? "" : each.shown_state].includes(query.get("shown_state")) && `${each.dag}/${titled(each.name, each.label)}`.toLowerCase().includes((query.get("q") || "").toLowerCase()));
   return found.kind === "lines" ? only(found, isOwn) : found;
 }
 
@@ -380,16 +380,16 @@ const views = {
 
   async tasks(run, query, chosen) {
     const offset = kept ? 0 : Number(query.get("offset")) || 0, states = {};
-    const found = await ask(`runs/${run.id}/tasks?${new URLSearchParams({ q: query.get("q") || "", state: query.get("state") || "", offset, limit: PAGE })}`), last = offset + found.items.length;
+    const found = await ask(`runs/${run.id}/tasks?${new URLSearchParams({ q: query.get("q") || "", shown_state: query.get("state") || "", offset, limit: PAGE })}`), last = offset + found.items.length;
     const mapped = found.items.filter(task => task.instances).length;  // These have rows, but count as their instances.
     if (query.get("state")) states[query.get("state")] = 0;
-    for (const dag of run.dags) for (const [word, count] of Object.entries(dag.states)) states[word] = (states[word] || 0) + count;
+    for (const dag of run.dags) for (const [word, count] of Object.entries(dag.shown_states)) states[word] = (states[word] || 0) + count;
     return [
       strip(searchBox(query, "Search tasks"), choice(query, "state", [["", "all states"], ...Object.keys(states).sort().map(word => [word, `${word} (${states[word]})`])]), span("grow"),
         muted(found.total > found.items.length ? `${offset + 1} to ${last} of ` : "", found.total <= found.items.length ? counted(found.total - mapped, "task") : counted(found.total, found.mapped || mapped ? "row" : "task")),
         offset ? link(here({ offset: Math.max(0, offset - PAGE) }), "Previous") : null, last < found.total && !kept ? link(here({ offset: last }), "Next") : null),
       table(["State", "Task", "Attempts.number", "Node.wide", "Took.number wide", "Reason.wide"], found.items.map(task => make(row(ofTask(run, task.dag, task.name), task.id,
-        td("", state(task.state)), td("name", run.dags.length > 1 ? muted(`${task.dag}/`) : null, link(ofTask(run, task.dag, task.name), task.name), labelled(task.label)), td("number", !task.instances && task.attempt || ""), td("wide", task.node),
+        td("", state(task.shown_state)), td("name", run.dags.length > 1 ? muted(`${task.dag}/`) : null, link(ofTask(run, task.dag, task.name), task.name), labelled(task.label)), td("number", !task.instances && task.attempt || ""), td("wide", task.node),
         td("number wide", task.state === "running" ? lasted(task.started_at) : took(task.duration_s)), td("wide text reason", task.summary)), { "aria-current": chosen?.dag === task.dag && chosen.task === task.name }, []))),
     ];
   },
@@ -424,7 +424,7 @@ const LETTER_WIDTH = 6.8;
 const graphRoom = () => innerWidth <= 900 ? main.clientWidth - 58 : Math.min((main.clientWidth - 64) * 1.7 / 2.7, main.clientWidth - 384) - 34;
 
 function drawBox(run, graph, chosen, box, [x, y, width, height]) {
-  const { caption, shares } = box, name = box.count > 1 && !box.is_builtin && box.name.replace(/[\W_\d]+$/, "") || box.name, word = box.kept === box.count ? "kept" : box.state;
+  const { caption, shown_shares: shares } = box, name = box.count > 1 && !box.is_builtin && box.name.replace(/[\W_\d]+$/, "") || box.name, word = box.kept === box.count ? "kept" : box.shown_state;
   const title = `${name}: ${box.tooltip}`;
   const shortened = (text, room) => text.length * LETTER_WIDTH > room ? `${text.slice(0, Math.max(1, room / LETTER_WIDTH - 1))}…` : text;
   const isOneLine = height < 44;
