@@ -43,11 +43,11 @@ def test_scenarios_hold_if_callers_are_suspended_in_every_wait(monkeypatch):
 
 def forget_used_values(original, self, *arguments):
     original(self, *arguments)
-    self._used.clear()
+    self._index.by_seq.clear()
 
 
 def skip_a_value(original, self, batches):
-    self._used[0] = None
+    self._index.by_seq[0] = None
     original(self, batches)
 
 
