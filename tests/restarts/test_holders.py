@@ -134,9 +134,12 @@ def test_a_restarted_holder_repeats_only_the_running_call(lab, name, interrupt, 
 @pytest.mark.parametrize(("name", "repeated"), [("pair", []), ("stage", EFFECTS)])
 def test_a_retry_keeps_the_calls_below_a_limit(lab, name, repeated):
     Path("../broken").touch()
-    assert lab.finish(run := lab.submit("scan", name)) == EFFECTS
+    run = lab.submit("scan", name)
+    assert lab.finish(run) == EFFECTS
     Path("../broken").unlink()
-    assert lab.finish(run.retry()) == repeated
+    plan = run.plan_retry()
+    assert ("its caller's instrument" in str(plan)) == bool(repeated)
+    assert lab.finish(plan.start()) == repeated
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 from functools import cached_property
 
 from meshflow.core.retry.history import History
-from meshflow.core.retry.undone_calls import MadeCall, UndoneCalls
+from meshflow.core.retry.undone_calls import RELEASED, MadeCall, UndoneCalls
 from meshflow.core.retry.updated_files import expect_last_updates
 from meshflow.core.run.call_paths import call_path, instance_paths, split_root
 from meshflow.core.run.caught_failures import CallSummary, caught_failures
@@ -20,6 +20,7 @@ from meshflow.protocol.earlier_calls import EarlierCall, EarlierCalls, EarlierTa
 from meshflow.protocol.graph import OF_LISTS
 from meshflow.protocol.inbox import ValueWait
 from meshflow.protocol.noted_adapter import (
+    ResourcesHeld,
     WaitChanged,
     read_noted,
 )
@@ -55,6 +56,7 @@ class CallArchive:
         self._latest: dict[int, dict[str, tuple[TaskCalled, list[int]]]] = {}
         """The last call with each key, and its tasks, by their callers."""
         self._failures: dict[int, AttemptRow] = {}
+        self._with_instruments: dict[int, None] = {}
         self._turn = 0
         self._waits: dict[int, ValueWait] = {}
         self._renewed: dict[str, None] = {}
@@ -85,6 +87,8 @@ class CallArchive:
                 change = read_noted(entry)
                 if isinstance(change, WaitChanged):
                     self._waits[change.task] = change.wait
+                elif isinstance(change, ResourcesHeld) and change.hold.instruments:
+                    self._with_instruments[change.task] = None
             for row in attempt_rows((entry,), self._logged):
                 if row.is_last:
                     self._add_result(row)
@@ -172,7 +176,9 @@ class CallArchive:
                 turn = turns.get((caller, site), 0)  # Without one, an answer may belong to results that were replaced.
                 calls[site] = replace(call if turn else call.without_answer(), turn=turn)
         for task, made in reversed(self._made.items()):  # An outer caller overrules the inner ones.
-            if self._table.tasks[task].state is State.COMPLETED:
+            if task in self._with_instruments and self._table.tasks[task].state is not State.COMPLETED:
+                self.undone.start_afresh(self.paths[task], RELEASED)
+            elif self._table.tasks[task].state is State.COMPLETED:
                 self.undone.protect(self.paths[task], made)
             elif any(call.may_undo for call in made) or self.undone.has_undone(self.paths[task]):
                 self.undone.start_afresh(self.paths[task])

@@ -23,8 +23,6 @@ from meshflow.protocol.structs import replace
 
 T = TypeVar("T")
 
-_UNDONE = "its caller has cleaned up"
-
 _BATCH_COUNT, _BATCH_BYTES = 256, 4 * 1024 * 1024
 
 
@@ -96,7 +94,7 @@ class CallOffers:
     def reruns(self) -> Iterator[tuple[str, str]]:
         """The called tasks that are known to run again if they are called again, each with the reason."""
         for task in self._repeated():
-            reason = _UNDONE if task.path in self._archive.undone.voided else NOT_COMPLETED
+            reason = self._archive.undone.voided.get(task.path, NOT_COMPLETED)
             yield task.name, FORCED if task.is_forced else reason
 
     def ran_at_most_once(self) -> list[str]:

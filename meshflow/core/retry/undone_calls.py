@@ -1,7 +1,7 @@
 """Keeps a retry from building on calls that their caller has undone.
 
 Invariants:
-1. A caller that has cleaned up and has not completed starts afresh: no call below it is kept.
+1. A caller that has cleaned up or held an instrument, and has not completed, starts afresh: no call below it is kept.
 2. If it has completed, its calls are kept, but those before its last clean-up cannot run again alone.
 """
 
@@ -10,6 +10,9 @@ from typing import NamedTuple
 
 from meshflow.protocol.earlier_calls import EarlierCall, EarlierTask
 from meshflow.protocol.structs import replace
+
+CLEANED_UP = "its caller has cleaned up"
+RELEASED = "another run may have used its caller's instrument"
 
 
 class MadeCall(NamedTuple):
@@ -24,8 +27,8 @@ class UndoneCalls:
     """Changes the `tasks` and `calls` of a `CallArchive` that has read its log."""
 
     def __init__(self, tasks: dict[str, EarlierTask], calls: dict[str, dict[str, EarlierCall]]) -> None:
-        self.voided: dict[str, None] = {}
-        """The paths of the tasks that have lost their results."""
+        self.voided: dict[str, str] = {}
+        """The paths of the tasks that have lost their results, each with the reason."""
         self._tasks = tasks
         self._calls = calls
         self._children: dict[str, list[str]] = {}
@@ -36,12 +39,12 @@ class UndoneCalls:
         """Whether the task with this path has cleaned up."""
         return any(call.may_undo for call in self._calls.get(caller, {}).values())
 
-    def start_afresh(self, caller: str) -> None:
+    def start_afresh(self, caller: str, reason: str = CLEANED_UP) -> None:
         """Invariant 1."""
         below = [*self._with_descendants(self._children.get(caller, ()))]
         for path in below:
             if self._tasks[path].end is not None:
-                self.voided[path] = None
+                self.voided[path] = reason
             self._tasks[path] = replace(self._tasks[path], end=None, undone_by="")
         for calls in filter(None, map(self._calls.get, (caller, *below))):
             for site, call in calls.items():
