@@ -82,6 +82,7 @@ _NOTE_STARTS = {
     Topic.NO_CLEANUP: (
         "note: interrupted tasks may not have cleaned up, because another run may have used their instruments: "
     ),
+    Topic.REFUSED_CALL: "note: calls were refused, because their caller had to end: ",
     Topic.BLOCKED_CLEANUP: "note: a deadlock has kept these tasks from cleaning up: ",
 }
 _ANY_NOTE_START = tuple(_NOTE_STARTS.values())

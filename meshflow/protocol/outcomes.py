@@ -140,6 +140,7 @@ class Topic(Enum):
     LOST_INSTRUMENT = "lost_instrument"
     NO_CLEANUP = "no_cleanup"
     BLOCKED_CLEANUP = "blocked_cleanup"
+    REFUSED_CALL = "refused_call"
     REPEATED = "repeated"
     OVERRIDDEN = "overridden"
     TWICE = "twice"

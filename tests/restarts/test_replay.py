@@ -397,6 +397,7 @@ def test_a_value_that_arrives_before_its_wait_is_cancelled_is_reported(story):
 
 
 INDIRECT = """
+import threading
 from concurrent.futures import ThreadPoolExecutor
 
 async def close(folder):
@@ -406,9 +407,15 @@ async def close(folder):
 async def close_all(folder):
     await asyncio.gather(close(folder))
 
+def close_now(folder):
+    asyncio.run(close(folder))
+
 @task(retries=1)
 async def root(folder, x):
     await act(folder, "open")
+    undo = [close, close_now]
+    pool = ThreadPoolExecutor(1)
+    pool.submit(int).result()
     try:
         await glitch_once(folder)
         await wait_for("never")
@@ -423,6 +430,10 @@ async def root(folder, x):
         "finally: await asyncio.shield(close(folder))",
         "finally: await asyncio.wait_for(close(folder), 1000)",
         "finally: await close_all(folder)",
+        "finally: await asyncio.gather(*[each(folder) for each in undo[:1]])",
+        "finally: pool.submit(undo[1], folder).result()",
+        "finally: await asyncio.to_thread(undo[1], folder)",
+        "finally: thread = threading.Thread(target=undo[1], args=[folder]); thread.start(); thread.join()",
         "finally: [*ThreadPoolExecutor(1).map(lambda each: act(folder, each).result(), ['park', 'close'])]",
         "except (Declined, asyncio.CancelledError): await close(folder); raise",
         "except BaseException as error: x = error\n    if x: await close(folder); raise x",
@@ -461,6 +472,41 @@ def test_each_coroutine_finishes_its_cleanup(story, start, end):
     getattr(story.run, end)()
     story.finish()
     assert sorted(story.ledger.effects()) == ["mail", "mail", "refund", "refund"]
+
+
+def test_a_thread_of_a_pool_cleans_up_only_for_the_work_that_a_cleanup_has_given_it(story):
+    story.start("""
+        from concurrent.futures import ThreadPoolExecutor
+
+        @task
+        def root(folder, x):
+            with ThreadPoolExecutor(1) as pool:
+                try:
+                    act(folder, "open").result()
+                finally:
+                    pool.submit(lambda: act(folder, "close").result()).result()
+                pool.submit(lambda: wait_for("never").result()).result()
+    """)
+    story.reach("never")
+    story.run.stop()
+    assert (story.finish(), story.effects, story.warnings) == (State.STOPPED, "open close", "")
+
+
+@pytest.mark.parametrize("end", ["stop", "cancel"])
+def test_a_cleanup_that_cannot_be_recognized_is_reported(story, end):
+    story.start("""
+        @task
+        def root(folder, x):
+            with contextlib.suppress(BaseException):
+                x = wait_for("never").result()
+            if not x:
+                act(folder, "refund").result()
+    """)
+    story.reach("never")
+    getattr(story.run, end)()
+    story.finish()
+    assert story.effects == ""
+    assert "their caller had to end: 'act'" in story.warnings
 
 
 def test_a_cleanup_call_has_its_retries_in_a_cancelled_run(story):

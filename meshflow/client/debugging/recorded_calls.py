@@ -10,7 +10,9 @@ from meshflow.errors import RequestFailed, UsageError
 from meshflow.models import calling
 from meshflow.pickling import run_data
 from meshflow.pickling.pickler import Large
-from meshflow.processes.runner.task_caller import CallsRefused, TaskCaller
+from meshflow.processes.runner import inherited_roles
+from meshflow.processes.runner.owner_channel import CallsRefused
+from meshflow.processes.runner.task_caller import TaskCaller
 from meshflow.protocol import wire
 from meshflow.protocol.earlier_calls import EarlierCall, EarlierCalls
 from meshflow.protocol.graph import OF_LISTS, DagSpec
@@ -100,3 +102,4 @@ class RecordedOwner:
             raise UsageError(f"{problem}; {advice}").with_traceback(refusal.__traceback__) from None
         finally:
             calling.caller = calling.make_caller = run_data.fetch_for_task = None
+            inherited_roles.reset()

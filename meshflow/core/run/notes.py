@@ -69,6 +69,10 @@ WORDINGS = {
         "interrupted tasks may not have cleaned up, because another run may have used their instruments: ",
         "check what they have left behind",
     ),
+    Topic.REFUSED_CALL: Wording(
+        "calls were refused, because their caller had to end: ",
+        "if they clean up, do their work by hand, and move them into `finally`",
+    ),
     Topic.BLOCKED_CLEANUP: Wording("a deadlock has kept these tasks from cleaning up: ", "do their work by hand"),
     Topic.EXCLUDED: Wording(
         "tasks have run although an Action has excluded them: ",

@@ -3,7 +3,7 @@
 import dis
 import sys
 from bisect import bisect_right
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from functools import lru_cache
 from itertools import pairwise
 from types import CodeType, FrameType
@@ -29,17 +29,25 @@ _AWAITS = ("GET_AWAITABLE", "SEND", "YIELD_VALUE", "RESUME", "JUMP_BACKWARD_NO_I
 class Role(NamedTuple):
     """What the code around a call says about it. The first four fields are those of `CallFacts`."""
 
-    has_handlers: bool
-    is_cleanup: bool
-    may_undo: bool
-    is_in_handler: bool
-    is_failing: bool
+    has_handlers: bool = False
+    is_cleanup: bool = False
+    may_undo: bool = False
+    is_in_handler: bool = False
+    is_failing: bool = False
     """Whether the task will fail with the exception that it is handling."""
+
+    def within(self, outer: "Role") -> "Role":
+        """The role in a thread or asyncio task that was started at a place with the role `outer`."""
+        return Role(*map(max, self, outer))
+
+    def as_cleanup(self) -> "Role":
+        """The role if the call is known to clean up."""
+        return self._replace(is_cleanup=True, may_undo=True)
 
 
 def role_of_call(task_code: CodeType | None, *, has_seen_failure: bool) -> Role:
     """For the call that this thread is making. `has_seen_failure`: the task has read the error of a call."""
-    frames = [*user_frames(sys._getframe())]
+    frames = [*_user_frames(sys._getframe())]
     has_handlers = any(frame.f_code.co_exceptiontable for frame in frames)
     is_in_handler = sys.exception() is not None
     is_cleanup = any(frame.f_code.co_name in _EXITS for frame in frames)
@@ -53,7 +61,7 @@ def role_of_call(task_code: CodeType | None, *, has_seen_failure: bool) -> Role:
     return Role(has_handlers, is_cleanup, may_undo, is_in_handler, is_failing)
 
 
-def user_frames(frame: FrameType | None) -> Iterator[FrameType]:
+def _user_frames(frame: FrameType | None) -> Iterator[FrameType]:
     """From the innermost one to the function of the task, thread or asyncio task."""
     while frame is not None and _is_runtime(frame):
         frame = frame.f_back
@@ -83,32 +91,6 @@ class _Place(NamedTuple):
     @property
     def is_cleanup(self) -> bool:
         return self.is_in_finally or (self.is_in_handler and self.leads_to_raise)
-
-
-def names_in_cleanup(frames: Iterable[FrameType]) -> set[str]:
-    """The names that a thread or coroutine may be using to clean up. Its `frames` begin with the outermost one."""
-    names: set[str] = set()
-    for frame in frames:
-        code = frame.f_code
-        if names or code.co_name in _EXITS:
-            names |= _loaded_names(code, only_in_handlers=False)
-        elif code.co_exceptiontable and _place(code, frame.f_lasti).is_cleanup:
-            names |= _loaded_names(code, only_in_handlers=True)
-    return names
-
-
-@lru_cache(maxsize=64)
-def _loaded_names(code: CodeType, *, only_in_handlers: bool) -> frozenset[str]:
-    flow = _Flow(code)
-    names: set[str] = set()
-    for index, step in enumerate(dis.get_instructions(code)):
-        if not step.opname.startswith("LOAD_") or (only_in_handlers and not flow.running_handlers(index)):
-            continue
-        if isinstance(step.argval, CodeType):
-            names |= {step.argval.co_name, *_loaded_names(step.argval, only_in_handlers=False)}
-        elif step.opname != "LOAD_CONST":
-            names.update(step.argval if isinstance(step.argval, tuple) else [str(step.argval)])
-    return frozenset(names)
 
 
 def _leaves_all(places: list[_Place]) -> bool:

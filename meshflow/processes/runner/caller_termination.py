@@ -30,6 +30,8 @@ class CallerTermination:
 
     def __init__(self, ask_owner: Callable[[str, bytes], bytes]) -> None:
         self.has_begun = False
+        self.has_raised = False
+        """Whether the signal has interrupted the code of the task."""
         self._ask_owner = ask_owner
         self._is_answered = threading.Event()
         self._is_ending = False
@@ -38,6 +40,7 @@ class CallerTermination:
     def begin(self, *, is_deferred: bool) -> None:
         """For the signal handler. `is_deferred`: it raises nothing, so the task learns of its end through its calls."""
         self.has_begun = True
+        self.has_raised = not is_deferred
         signal.signal(signal.SIGTERM, self._exit_if_refused)
         _thread.start_new_thread(self._ask, (is_deferred,))  # The interrupted code may hold any lock.
 

@@ -3,62 +3,52 @@
 Invariants:
 1. A task completes only after all its calls have ended, and only if it has read, awaited or cancelled each failed one.
 2. After `CallsRefused`, the task does not complete, even if its code catches the exception.
-3. A terminated task starts and cancels calls only if its owner says that it is ending.
-4. An ending task makes its first clean-up call after its other calls have ended.
+3. An ending task makes its first clean-up call after its other calls have ended.
 """
 
-import logging
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import partial
 from types import CodeType, FrameType
-from typing import TYPE_CHECKING, Any, NoReturn, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from meshflow.attempts.attempt import AttemptEnd, TaskAttempt
-from meshflow.core.run.notes import sentences
 from meshflow.dependencies.observer import observer
-from meshflow.errors import RequestFailed, TaskFailed, UsageError
+from meshflow.errors import RequestFailed, TaskFailed
 from meshflow.fingerprints.fingerprint import Fingerprints
 from meshflow.ids import workflow_of
 from meshflow.models.action import Action
 from meshflow.models.dag_uses import may_inspect
 from meshflow.models.task_data import RETURNED, returned_by
 from meshflow.models.wiring import load_defaults, map_leaves
-from meshflow.packing.calls import Terminated
 from meshflow.packing.datasets import dump_inline, load_data
 from meshflow.pickling import random_streams, run_data
+from meshflow.processes.runner import inherited_roles
 from meshflow.processes.runner.call_describer import CallDescriber
 from meshflow.processes.runner.call_errors import error_of
 from meshflow.processes.runner.call_requests import CallRequests, Identity
 from meshflow.processes.runner.call_roles import Role, role_of_call
 from meshflow.processes.runner.call_settings import CallSettings
-from meshflow.processes.runner.caller_termination import CallerTermination, is_in_call_code
-from meshflow.processes.runner.delegated_cleanup import DelegatedCleanup
+from meshflow.processes.runner.caller_termination import is_in_call_code
 from meshflow.processes.runner.ended_calls import EndedCalls
-from meshflow.protocol import wire
-from meshflow.protocol.call_facts import PastCall
+from meshflow.processes.runner.owner_channel import CallClient, CallsRefused, OwnerChannel, RunStopping
 from meshflow.protocol.outcomes import Cause, Note, Outcome, Topic
 from meshflow.protocol.records import State, Value
 from meshflow.protocol.requests import GetBlob
 from meshflow.protocol.structs import replace
-from meshflow.protocol.suspension import AWAIT_SUSPENDABLE, RECURSION_DEPTH, SUSPEND, SuspendRequest
+from meshflow.protocol.suspension import AWAIT_SUSPENDABLE, RECURSION_DEPTH, SuspendRequest
 from meshflow.protocol.task_calls import (
     AWAIT_CALLS,
-    CALL,
     CallEnd,
     CallEnds,
     CallFailure,
-    CallRequest,
-    CallStarted,
     CancelCall,
     ReadEnds,
-    ReadPastCalls,
     ReadValues,
     StartCall,
-    WarnOfReplay,
 )
 from meshflow.tasks.call_handle import CallHandle
 from meshflow.tasks.call_wiring import Scope, WiredCall, code_of, evaluated, wire_call
@@ -70,33 +60,6 @@ if TYPE_CHECKING:
     from meshflow.processes.runner.awaited_calls import AwaitedCalls
     from meshflow.processes.runner.replay import Replay
 
-_LOG = logging.getLogger(__name__)
-
-_MAX_WARNINGS = 4
-
-A = TypeVar("A", CallStarted, CallEnds)
-
-
-class CallsRefused(BaseException):
-    """Ends a task that has met a limit. `except Exception` does not catch it, so that a loop cannot go on."""
-
-
-class RunStopping(CallsRefused):
-    """Ends a task whose calls cannot run, because it must end, or its run is stopping."""
-
-
-class CallClient(Protocol):
-    """How a caller reaches its run; see `TaskClient`."""
-
-    def ask_owner(self, action: str, request: bytes) -> bytes:
-        """The encoded answer to a request of `protocol/task_calls.py`."""
-
-    def ask(self, request: GetBlob) -> object:
-        """Read from the store."""
-
-    def save_data(self, key: str, content: memoryview) -> None:
-        """Store large data of a call with the run."""
-
 
 class TaskCaller:
     """The calls of one attempt. Any thread may use it."""
@@ -105,15 +68,14 @@ class TaskCaller:
         task = attempt.task
         job = attempt.job
         bundle = attempt.bundle
-        self._client, self._job = client, job
+        self._job = job
+        self._owner = OwnerChannel(client)
         self._may_forward = may_forward and not isinstance(task, Step)
         """Whether the result of a call can be the result of the task. A step adds its files."""
         self._calling_loops: set[object] = set()
         self._may_suspend = attempt.may_suspend
         self._settings = CallSettings(task, job, bundle)
         self._scope = Scope(load_defaults(attempt.call_defaults), self._settings.project, job.queue)
-        self._is_ending = False
-        self._termination = CallerTermination(client.ask_owner)
         self._replay: Replay | None = None
         """None: no earlier attempt has made calls."""
         self._ends = EndedCalls(
@@ -133,27 +95,15 @@ class TaskCaller:
         """The same for `wait_for` alone, with the cancelled ones, and without those that `wait` has returned."""
         self._handled: set[str] = set()
         """The failed tasks whose errors were raised in this task."""
-        self._delegated = DelegatedCleanup()
-        self._warnings: set[tuple[Topic, str]] = set()
         self._cleanups: dict[str, None] = {}
-        self._saved_data: set[str] = set()
         self._awaited: dict[object, AwaitedCalls] = {}
         self._awaited_keys: set[str] = set()
-        self._refusal: CallsRefused | None = None
         self._forwarded = ""
         self._describer = CallDescriber(task)
         self._task_code = code_of(task)
         self._deferred = DeferredCalls()
         if job.directives.first_attempt:
             self._replay = self._read_record(attempt.defined_as)
-
-    def _ask(self, kind: type[A], request: CallRequest, action: str = CALL) -> A:
-        if self._termination.has_begun and not self._termination.allows_calls():
-            raise Terminated
-        answer = wire.decode(kind, self._client.ask_owner(action, wire.encode(request, is_sound=True)))
-        if answer.is_ending:
-            self._is_ending = True
-        return answer
 
     # --- restarts ---
 
@@ -162,25 +112,7 @@ class TaskCaller:
             from meshflow.processes.runner.replay import Replay  # Most callers never restart.
 
         self._ends.await_void_calls()
-        return Replay(name, self._read_calls, self._warn)
-
-    def _read_calls(self) -> list[PastCall]:
-        calls: list[PastCall] = []
-        has_more = self._ends.keeps_facts
-        while has_more:
-            answer = self._ask(CallEnds, ReadPastCalls(len(calls)))
-            calls += answer.past
-            has_more = answer.has_more
-        return calls
-
-    def _warn(self, note: Note) -> None:
-        subject = note.topic, note.step
-        if subject in self._warnings or len(self._warnings) >= _MAX_WARNINGS:
-            return
-        self._warnings.add(subject)
-        _LOG.warning("%s", *sentences([note]))
-        with suppress(RequestFailed):  # An owner of version 0.4.0 refuses.
-            self._ask(CallEnds, WarnOfReplay(note))
+        return Replay(name, self._owner.past_calls if self._ends.keeps_facts else list, self._owner.warn)
 
     @property
     def has_diverged(self) -> bool:
@@ -198,20 +130,22 @@ class TaskCaller:
         if not self._ends.keeps_facts or frame is None:
             return False
         is_behind = self._replay is not None and self._replay.is_behind
-        is_deferred = (is_in_call_code(frame) or is_behind or self._refusal is not None) and not self._job.is_resumable
-        self._termination.begin(is_deferred=is_deferred)
+        is_deferred = (
+            is_in_call_code(frame) or is_behind or self._owner.refusal is not None
+        ) and not self._job.is_resumable
+        self._owner.termination.begin(is_deferred=is_deferred)
         return is_deferred
 
     def _read_ends(self, action: str, request: ReadEnds) -> CallEnds:
         if action == AWAIT_CALLS and self._may_suspend:
             action = AWAIT_SUSPENDABLE
-        answer = self._ask(CallEnds, request, action)
+        answer = self._owner.ask(CallEnds, request, action)
         while answer.suspend is not None or answer.asks_if_blocked:
             if answer.suspend is not None:
                 self._suspend(answer.suspend)
             else:
                 request = replace(request, is_blocked=_is_blocked())
-            answer = self._ask(CallEnds, request, action)
+            answer = self._owner.ask(CallEnds, request, action)
         return answer
 
     def _suspend(self, request: SuspendRequest) -> None:
@@ -223,15 +157,7 @@ class TaskCaller:
                 request, self._ends.count, self._ends.awaited, self._calling_loops, has_diverged=self.has_diverged
             )
         if suspension is not None:
-            with suppress(RequestFailed):
-                self._client.ask_owner(SUSPEND, wire.encode(suspension))
-
-    def _refuse(self, refusal: CallsRefused) -> NoReturn:
-        self._refusal = self._refusal or refusal
-        asyncio = sys.modules.get("asyncio")
-        if isinstance(refusal, RunStopping) and asyncio and asyncio._get_running_loop():
-            raise asyncio.CancelledError from None  # As after SIGTERM.
-        raise refusal from None
+            self._owner.suspend(suspension)
 
     # --- calling ---
 
@@ -268,9 +194,8 @@ class TaskCaller:
         arguments = (target, *given[: len(rest)])[: len(arguments)]
         call = wire_call(entry, arguments, dict(zip(keywords, given[len(rest) :], strict=True)), self._scope)
         role = self._role_of(call)
-        is_stopped = isinstance(self._refusal, RunStopping)  # A stop lets running tasks finish.
-        is_failing = role.is_failing and not call.arguments and not is_stopped
-        if role.is_cleanup and (is_failing or self._is_ending or self._termination.has_begun):
+        is_failing = role.is_failing and not call.arguments and not self._owner.is_stopped  # A stop lets tasks finish.
+        if role.is_cleanup and (is_failing or self._owner.is_ending):
             self._cancel_open_calls()
         data = run_data.RunData()
         with self._lock, _unobserved(), run_data.collected(data):
@@ -285,19 +210,17 @@ class TaskCaller:
         data.blobs = {key: bytes(blob) for key, blob in data.blobs.items()}
         return partial(self._find_or_start, call, role, identity, lambda: request, data)
 
-    @property
-    def _is_told_to_end(self) -> bool:
-        return isinstance(self._refusal, RunStopping) or self._termination.has_begun
-
     def _role_of(self, call: WiredCall) -> Role:
-        is_told_to_end = self._is_told_to_end
-        role = role_of_call(self._task_code, has_seen_failure=is_told_to_end or bool(self._describer.seen_failures))
-        is_interrupted = role.is_in_handler and not isinstance(sys.exception(), Exception)
-        is_unwinding = is_told_to_end and (role.may_undo or is_interrupted)
-        is_always = all(task.runs_always for task in call.tasks)
-        if is_unwinding or is_always or self._delegated.is_cleanup(call.dag.result_task):
-            return role._replace(is_cleanup=True, may_undo=True)
-        return role
+        inherited_roles.pass_on(self._current_role)
+        role = self._current_role()
+        return role.as_cleanup() if all(task.runs_always for task in call.tasks) else role
+
+    def _current_role(self) -> Role:
+        is_told_to_end = self._owner.is_told_to_end
+        own = role_of_call(self._task_code, has_seen_failure=is_told_to_end or bool(self._describer.seen_failures))
+        is_interrupted = own.is_in_handler and not isinstance(sys.exception(), Exception)
+        role = own.within(inherited_roles.inherited_role())
+        return role.as_cleanup() if is_told_to_end and (role.may_undo or is_interrupted) else role
 
     def _pack(self, call: WiredCall, identity: Identity, fingerprints: Fingerprints, role: Role) -> StartCall:
         facts = self._describer.facts(call, role, self._now())
@@ -307,7 +230,7 @@ class TaskCaller:
         self, call: WiredCall, role: Role, identity: Identity, pack: Callable[[], StartCall], data: run_data.RunData
     ) -> CallHandle[Any]:
         with self._lock, _unobserved(), run_data.collected(data):
-            with self._refusing():
+            with self._owner.refusing():
                 key = identity.key if self._replay is None else self._replay.valid_key(identity.key, self._ends.by_key)
                 self._ends.expect(call.dag.result_task, key, identity.site, is_harmless=role.may_undo or call.is_wait)
             end = self._ends.by_key.get(key)
@@ -320,39 +243,24 @@ class TaskCaller:
             self._track(key, call)
         return CallHandle(name, self, key, identity.site)
 
-    @contextmanager
-    def _refusing(self) -> Iterator[None]:
-        try:
-            yield
-        except UsageError as refusal:
-            self._refuse(CallsRefused(str(refusal)))
-
     def _start_checked(self, call: WiredCall, request: StartCall, data: run_data.RunData, *, is_repeated: bool) -> str:
         """Start a call, or attach to an open one. Returns its name."""
         if self._replay is None or request.key in self._replay.calls:
-            return self._start(request, data).name
+            return self._start(call, request, data)
         assert request.facts is not None
-        with self._refusing():
+        with self._owner.refusing():
             self._replay.check_new(call.dag.result_task, request.facts)
-        name = self._start(request, data).name
+        name = self._start(call, request, data)
         self._replay.note_new(call.dag.result_task, request.facts, is_expected=is_repeated or call.is_sleep)
         return name
 
-    def _start(self, request: StartCall, data: run_data.RunData) -> CallStarted:
+    def _start(self, call: WiredCall, request: StartCall, data: run_data.RunData) -> str:
         if kept_wait := self._ends.kept_wait(request.site, [*request.arguments.values()]):
             request = replace(request, kept_wait=kept_wait)
-        for key in data.blobs.keys() - self._saved_data:
-            self._client.save_data(key, memoryview(data.blobs[key]))
-            self._saved_data.add(key)
-        try:
-            started = self._ask(CallStarted, request)
-        except RequestFailed as refusal:
-            self._refuse(CallsRefused(str(refusal)))
-        if not started.name:
-            self._refuse(RunStopping())
+        name = self._owner.start(call.dag.result_task, request, data)
         if request.is_cleanup:
             self._cleanups[request.key] = None
-        return started
+        return name
 
     def _track(self, key: str, call: WiredCall) -> None:
         self._unread[key] = None
@@ -371,21 +279,21 @@ class TaskCaller:
     def cancel(self, key: str) -> None:
         """End a call early. Its failure, and the failures that follow from it, count as read."""
         if key not in self._ends.by_key:
-            self._ask(CallEnds, CancelCall(key))
+            self._owner.ask(CallEnds, CancelCall(key))
         self._mark_read(key)
 
     def _cancel_open_calls(self) -> None:
-        """Invariant 4. Later calls go first, because they may wait for what the earlier ones hold."""
+        """Invariant 3. Later calls go first, because they may wait for what the earlier ones hold."""
         keys = [key for key in [*self._unread] if key not in self._ends.by_key and key not in self._cleanups]
         for key in reversed(keys):
-            self._ask(CallEnds, CancelCall(key))
+            self._owner.ask(CallEnds, CancelCall(key))
         for key in keys:
             self._mark_read(key)
 
     def _cancel_await(self, key: str) -> None:
         past = None if self._replay is None else self._replay.calls.get(key)
         if past is None or not past.cancelled_turn or not past.ended_turn:
-            self._ask(CallEnds, CancelCall(key, is_dropped=True, at=self._now()))
+            self._owner.ask(CallEnds, CancelCall(key, is_dropped=True, at=self._now()))
         if self._replay is not None:
             self._replay.cancelled.add(key)
         self._mark_read(key)
@@ -420,16 +328,15 @@ class TaskCaller:
         try:
             await future
         except asyncio.CancelledError:
-            is_cleaning_up = key in self._cleanups and self._is_told_to_end and self._termination.allows_calls()
+            is_cleaning_up = (
+                key in self._cleanups and self._owner.is_told_to_end and self._owner.termination.allows_calls()
+            )
             if is_cleaning_up and not future.cancels_call:
                 await self.ended(key)  # The task's main coroutine has ended before this one has cleaned up.
                 return
             if future.cancels_call and not any(each.is_awaited(key) for each in [*self._awaited.values()]):
                 self._cancel_await(key)
             raise
-        finally:
-            if asyncio._get_running_loop() is loop:
-                self._delegated.note_task(asyncio.current_task())
 
     def result(self, key: str) -> Any:
         """Wait for a call, and return its result. Raises the error of its failed task."""
@@ -437,7 +344,9 @@ class TaskCaller:
         end = self._completed(key)
         values = [*end.values]
         while len(values) < end.count:
-            values += self._ask(CallEnds, ReadValues(key, len(values))).ends[0].values or self._refuse(RunStopping())
+            values += self._owner.ask(CallEnds, ReadValues(key, len(values))).ends[0].values or self._owner.refuse(
+                RunStopping()
+            )
         results = [self._load(value, end.name) for value in values]
         return results if end.is_map else next(iter(results), None)
 
@@ -464,20 +373,20 @@ class TaskCaller:
         assert run_data.fetch_for_task is not None
         content: Any = run_data.fetch_for_task(value.blob, value.size_bytes) if value.blob else value.inline
         if content is None:
-            self._refuse(CallsRefused(f"the result of task {task!r} is no longer in the store; retry the run"))
+            self._owner.refuse(CallsRefused(f"the result of task {task!r} is no longer in the store; retry the run"))
         return returned_by(load_data(content))
 
     def _error_of(self, failure: CallFailure) -> BaseException:
         if failure.facts.cause is Cause.RUN_STOPPED:
-            self._refuse(RunStopping())
+            self._owner.refuse(RunStopping())
         return error_of(failure)
 
     # --- the end of the task ---
 
     def finish(self, returned: Any) -> Any:
         """Wait for all calls. Returns the result of the task whose function has returned this."""
-        if self._refusal is not None:
-            raise self._refusal
+        if self._owner.refusal is not None:
+            raise self._owner.refusal
         if isinstance(returned, Action) and RETURNED in returned.data:
             returned.data[RETURNED] = (self._resolve(returned_by(returned.data)),)
         else:
@@ -487,7 +396,7 @@ class TaskCaller:
             self.cancel(key)
         for key in self._awaited_keys & self._unread.keys():
             if (failure := self._mark_read(key).failure) is not None and failure.facts.cause is Cause.RUN_STOPPED:
-                self._refuse(RunStopping())
+                self._owner.refuse(RunStopping())
         for key in [*self._unread]:
             failure = self._ends.first([key]).failure
             if failure is not None and failure.task not in self._handled:
@@ -514,17 +423,18 @@ class TaskCaller:
     def await_cleanups(self) -> None:
         """Clean-up calls end before their caller: they may need its instrument, and a retry must follow them."""
         with suppress(RequestFailed):
-            for key in [*self._cleanups] if self._termination.allows_calls() else ():
+            for key in [*self._cleanups] if self._owner.termination.allows_calls() else ():
                 self._ends.first([key])
 
     def conclude(self, ended: AttemptEnd) -> AttemptEnd:
         """The end of the attempt, as the owner must learn it."""
+        inherited_roles.reset()
         self.await_cleanups()
-        if self._replay is not None and self._refusal is None:
+        if self._replay is not None and self._owner.refusal is None:
             self._replay.finish(has_returned=ended.state is State.COMPLETED)
         if ended.state is State.COMPLETED:
             self._warn_of_leftovers()
-        if isinstance(self._refusal, RunStopping):
+        if self._owner.is_stopped:
             outcome = Outcome(Cause.RUN_STOPPED, "its calls could not go on, because its run was ending")
             return AttemptEnd(
                 State.STOPPED, outcome, dump_inline(Action.of(None).data), None, dependencies=ended.dependencies
@@ -537,10 +447,10 @@ class TaskCaller:
         overtaken = [*self._ends.overtaken, *(self._replay.overtaken if self._replay else ())]
         for end in map(self._ends.by_key.get, overtaken):
             if end is not None and end.failure is None:
-                self._warn(Note(Topic.OUT_OF_ORDER, repr(end.name), end.name))
+                self._owner.warn(Note(Topic.OUT_OF_ORDER, repr(end.name), end.name))
         for end in map(self._ends.by_key.get, sorted(self._unseen_answers)):
             if end is not None and end.failure is None:
-                self._warn(Note(Topic.IGNORED_VALUE, repr(end.name), end.name))
+                self._owner.warn(Note(Topic.IGNORED_VALUE, repr(end.name), end.name))
 
     def _without_own_traceback(self, ended: AttemptEnd) -> AttemptEnd:
         """A task deep in a recursion adds no frames to an error that it only passes on."""

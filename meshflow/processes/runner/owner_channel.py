@@ -1,0 +1,150 @@
+"""The requests of a task that calls tasks to the owner of its run, and whether the task must end.
+
+Invariant: a terminated task sends requests only if its owner says that it is ending.
+"""
+
+import logging
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import NoReturn, Protocol, TypeVar
+
+from meshflow.core.run.notes import sentences
+from meshflow.errors import RequestFailed, UsageError
+from meshflow.packing.calls import Terminated
+from meshflow.pickling.run_data import RunData
+from meshflow.processes.runner.caller_termination import CallerTermination
+from meshflow.protocol import wire
+from meshflow.protocol.call_facts import PastCall
+from meshflow.protocol.outcomes import Note, Topic
+from meshflow.protocol.requests import GetBlob
+from meshflow.protocol.suspension import SUSPEND, Suspension
+from meshflow.protocol.task_calls import (
+    CALL,
+    CallEnds,
+    CallRequest,
+    CallStarted,
+    ReadPastCalls,
+    StartCall,
+    WarnOfReplay,
+)
+
+_LOG = logging.getLogger(__name__)
+
+_MAX_WARNINGS = 4
+
+A = TypeVar("A", CallStarted, CallEnds)
+
+
+class CallsRefused(BaseException):
+    """Ends a task that has met a limit. `except Exception` does not catch it, so that a loop cannot go on."""
+
+
+class RunStopping(CallsRefused):
+    """Ends a task whose calls cannot run, because it must end, or its run is stopping."""
+
+
+class CallClient(Protocol):
+    """How a caller reaches its run; see `TaskClient`."""
+
+    def ask_owner(self, action: str, request: bytes) -> bytes:
+        """The encoded answer to a request of `protocol/task_calls.py`."""
+
+    def ask(self, request: GetBlob) -> object:
+        """Read from the store."""
+
+    def save_data(self, key: str, content: memoryview) -> None:
+        """Store large data of a call with the run."""
+
+
+class OwnerChannel:
+    """For one attempt. Any thread may use it."""
+
+    def __init__(self, client: CallClient) -> None:
+        self.termination = CallerTermination(client.ask_owner)
+        self.refusal: CallsRefused | None = None
+        """The first one."""
+        self._client = client
+        self._is_ending = False
+        self._saved_data: set[str] = set()
+        self._warnings: set[tuple[Topic, str]] = set()
+
+    @property
+    def is_ending(self) -> bool:
+        """Whether its open calls must be cancelled."""
+        return self._is_ending or self.termination.has_begun
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether the task has got `RunStopping`."""
+        return isinstance(self.refusal, RunStopping)
+
+    @property
+    def is_told_to_end(self) -> bool:
+        """Whether the code of the task was interrupted."""
+        return self.is_stopped or self.termination.has_begun
+
+    def ask(self, kind: type[A], request: CallRequest, action: str = CALL) -> A:
+        """The answer to a request."""
+        if self.termination.has_begun and not self.termination.allows_calls():
+            raise Terminated
+        answer = wire.decode(kind, self._client.ask_owner(action, wire.encode(request, is_sound=True)))
+        if answer.is_ending:
+            self._is_ending = True
+        return answer
+
+    def start(self, task: str, request: StartCall, data: RunData) -> str:
+        """Start a call of the task with this local name. Returns its name in the run."""
+        for key in data.blobs.keys() - self._saved_data:
+            self._client.save_data(key, memoryview(data.blobs[key]))
+            self._saved_data.add(key)
+        try:
+            name = self.ask(CallStarted, request).name
+        except RequestFailed as refusal:
+            self.refuse(CallsRefused(str(refusal)))
+        if name:
+            return name
+        if self.is_stopped or self.termination.has_raised:  # The task goes on, so it may be cleaning up.
+            self.warn(Note(Topic.REFUSED_CALL, repr(task), task))
+        self.refuse(RunStopping())
+
+    def past_calls(self) -> list[PastCall]:
+        """Those of all attempts so far."""
+        calls: list[PastCall] = []
+        has_more = True
+        while has_more:
+            answer = self.ask(CallEnds, ReadPastCalls(len(calls)))
+            calls += answer.past
+            has_more = answer.has_more
+        return calls
+
+    def suspend(self, suspension: Suspension) -> None:
+        """Returns only if the owner declines."""
+        with suppress(RequestFailed):
+            self._client.ask_owner(SUSPEND, wire.encode(suspension))
+
+    def warn(self, note: Note) -> None:
+        """Add a note to the run, and to the log of the task."""
+        subject = note.topic, note.step
+        if subject in self._warnings or len(self._warnings) >= _MAX_WARNINGS:
+            return
+        self._warnings.add(subject)
+        _LOG.warning("%s", *sentences([note]))
+        with suppress(RequestFailed):  # An owner of version 0.4.0 refuses.
+            self.ask(CallEnds, WarnOfReplay(note))
+
+    def refuse(self, refusal: CallsRefused) -> NoReturn:
+        """End the task, even if its code catches the exception."""
+        self.refusal = self.refusal or refusal
+        asyncio = sys.modules.get("asyncio")
+        if isinstance(refusal, RunStopping) and asyncio and asyncio._get_running_loop():
+            raise asyncio.CancelledError from None  # As after SIGTERM.
+        raise refusal from None
+
+    @contextmanager
+    def refusing(self) -> Iterator[None]:
+        """A `UsageError` in the block ends the task."""
+        try:
+            yield
+        except UsageError as refusal:
+            self.refuse(CallsRefused(str(refusal)))
