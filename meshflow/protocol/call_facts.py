@@ -53,6 +53,8 @@ class PastCall(Struct, tag=241):
     """0: no `await` of it was cancelled."""
     cancelled_at: float = 0.0
     """By the caller's clock."""
+    attempt: int = 0
+    """The attempt that has made it."""
 
 
 class ResourceHold(Struct, tag=188):

@@ -127,7 +127,7 @@ def as_noted(entry: TypedEntry) -> Noted:
 
 def _describe_wait(wait: ValueWait) -> str:
     if wait.is_sleep:
-        return "its sleep is over" if wait.is_over else f"sleeps for {(wait.until or 0.0) - wait.since:g} s"
+        return "its sleep is over" if wait.is_over else f"sleeps for {round((wait.until or 0.0) - wait.since, 3):g} s"
     if not wait.is_over:
         about = f" about {wait.about!r}" if wait.about else ""
         return f"waits for a value{about}; to send it: {wait.command}"

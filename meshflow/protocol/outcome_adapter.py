@@ -83,6 +83,9 @@ _NOTE_STARTS = {
         "note: interrupted tasks may not have cleaned up, because another run may have used their instruments: "
     ),
     Topic.REFUSED_CALL: "note: calls were refused, because their caller had to end: ",
+    Topic.SKIPPED_CALL: "note: a retry has taken another path than the failed attempt, which had called ",
+    Topic.FAILED_CLEANUP: "note: a clean-up has failed: ",
+    Topic.EARLY_CLEANUP: "note: a clean-up has not waited for calls of its block: ",
     Topic.BLOCKED_CLEANUP: "note: a deadlock has kept these tasks from cleaning up: ",
 }
 _ANY_NOTE_START = tuple(_NOTE_STARTS.values())

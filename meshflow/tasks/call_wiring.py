@@ -132,6 +132,8 @@ def named_arguments(call: WiredCall) -> Iterator[tuple[str, object]]:
             yield prefix + (names[index] if index < len(names) else f"argument {index + 1}"), value
         for name, value in own.get("_keywords", {}).items():
             yield prefix + name, value
+        if task._wait_about:
+            yield prefix + "about", task._wait_about
 
 
 def code_of(task: BaseTask) -> CodeType | None:

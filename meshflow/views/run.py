@@ -20,7 +20,7 @@ from typing import assert_never
 
 from meshflow.core.reasons import Stopping, all_started, awaited_value, is_suspended
 from meshflow.core.run.counts import Counts, state_of
-from meshflow.core.run.notes import WORDINGS, merged
+from meshflow.core.run.notes import WORDINGS, merged, sentences
 from meshflow.core.run.outcome import caused_by_task
 from meshflow.core.run.task_table import Change, ChangeKind, TaskTable, TaskView, sanitize
 from meshflow.ids import NodeId, RunId, dag_run_id, dag_run_name
@@ -406,6 +406,8 @@ class RunView:
             case Noted(text=text, task=index) if not isinstance(
                 read_noted(entry), TimeoutStarted | ResourcesHeld | CallChange
             ):
+                if entry.note is not None:
+                    text = next(sentences([entry.note]), text)
                 if index is None:
                     return [replace(_of_dag(JobNotedEvent, dag, at, self.run), reason=text)]
                 return [self._of_task(JobNotedEvent, dag, dag.tasks[index], at, reason=text)]

@@ -146,6 +146,57 @@ def test_a_called_approval_holds_only_for_the_same_draft(story, is_new_draft):
     assert story.run.result()[0] == ("second" if is_new_draft else "first")
 
 
+RESTARTED = """
+from concurrent.futures import ThreadPoolExecutor
+
+@task
+def now():
+    return time.time()
+
+@task
+def root(folder, x):
+    is_again = bool(Path(folder, "ledger").read_text())
+    act(folder, "begin").result()
+    {body}
+    wait_for("ok", about=x).result()
+"""
+
+
+@pytest.mark.parametrize(
+    ("body", "words"),
+    [
+        ("for each in sorted('ab', reverse=is_again): act(folder, each).result()", "effect=a) in another order"),
+        ("for _ in range(1 + is_again): act(folder, 'poll').result()", "has called 'act' where it had called 'ok'"),
+        ("x = int(is_again)", "has called 'ok' with about=1 instead of 0"),
+        ("end = time.time() + 1e6\n    assert time.time() < end", "measures elapsed time in line"),
+        ("end = now().result() + 1e6\n    assert now().result() < end", ""),
+        ("with ThreadPoolExecutor(2) as pool: pool.map(lambda _: now().result(), 'ab')", "equal calls of 'now'"),
+        ("with ThreadPoolExecutor(2) as pool: pool.map(lambda each: act(folder, each).result(), 'aab')", ""),
+    ],
+)
+def test_what_a_replay_cannot_reproduce_is_named(story, body, words):
+    story.start(RESTARTED.format(body=body))
+    story.restart_at("ok")
+    if "'ok'" in words:
+        story.reach("ok_2")
+    assert story.finish(ok=1) is State.COMPLETED
+    assert words in story.warnings
+    assert bool(story.warnings) == bool(words)
+
+
+def test_a_caller_that_measures_elapsed_time_keeps_its_process(story):
+    story.start("""
+        @task(suspend=True)
+        def root(folder, x):
+            Path(folder, f"process-{os.getpid()}").touch()
+            end = time.time() + 1e6
+            sleep(60)
+            assert time.time() < end
+    """)
+    assert (story.finish(), story.warnings) == (State.COMPLETED, "")
+    assert len([*story.ledger.folder.glob("process-*")]) == 1
+
+
 # --- files ---
 
 FILES = """
@@ -509,6 +560,64 @@ def test_a_cleanup_that_cannot_be_recognized_is_reported(story, end):
     assert "their caller had to end: 'act'" in story.warnings
 
 
+@pytest.mark.parametrize("end", ["stop", "cancel"])
+def test_a_failed_cleanup_is_reported(story, end):
+    story.start(CLEANUP.format(cleanup="decline(folder)"))
+    story.reach("never")
+    getattr(story.run, end)()
+    story.finish()
+    assert "a clean-up has failed: 'decline'" in story.warnings
+
+
+OVERTAKING = """
+@task
+def expose(folder):
+    sleep(5)
+    act(folder, "expose").result()
+
+@task
+def root(folder, x):
+    {body}
+"""
+
+
+@pytest.mark.parametrize(
+    ("body", "effects", "is_reported"),
+    [
+        ("with locked(folder): return expose(folder)", "lock expose unlock", False),
+        ("try: return x, expose(folder)\n    finally: act(folder, 'close')", "expose close", False),
+        ("with locked(folder): expose(folder)", "lock unlock expose", True),
+        ("with locked(folder): x = expose(folder); return x", "lock unlock expose", True),
+        ("x = expose(folder)\n    with locked(folder): return x", "lock unlock expose", False),
+        (
+            "try: x = expose(folder)\n    except OSError: pass\n    with locked(folder): pass",
+            "lock unlock expose",
+            False,
+        ),
+    ],
+)
+def test_a_cleanup_follows_the_calls_that_its_block_returns(story, body, effects, is_reported):
+    story.start(OVERTAKING.format(body=body))
+    assert (story.finish(), story.effects) == (State.COMPLETED, effects)
+    assert ("calls of its block: 'expose'" in story.warnings) == is_reported
+
+
+def test_a_fresh_start_asks_for_an_approval_again(story):
+    story.start("""
+        @task
+        def root(folder, x):
+            with locked(folder):
+                x = wait_for("ok", about="Is the hutch clear?").result()
+                assert x == 2
+            return x
+    """)
+    story.reach("ok")
+    assert story.finish(ok=1) is State.FAILED
+    story.run = story.run.retry()
+    story.reach("ok")
+    assert (story.finish(ok=2), story.run.result()) == (State.COMPLETED, 2)
+
+
 def test_a_cleanup_call_has_its_retries_in_a_cancelled_run(story):
     story.start(CLEANUP.format(cleanup="glitch_once.options(retries=1)(folder)"))
     story.reach("never")
@@ -540,6 +649,12 @@ def root(folder, x):
             False,
         ),
         (
+            "act(folder, 'pay').result()\n    try: decline(folder).result()\n"
+            "    except Declined: act(folder, 'mail').result()\n    flaky(folder, 'ship').result()",
+            "pay declined mail ship ship",
+            False,
+        ),
+        (
             "try: flaky(folder, 'visa').result()\n    except Declined: x = decline(folder).result()",
             "visa declined visa",
             False,
@@ -557,6 +672,45 @@ def test_a_retry_keeps_a_failure_that_the_caller_has_got_over(story, retries, bo
         story.finish()
         story.retry()
     assert (story.finish(), story.effects, bool(story.warnings)) == (State.COMPLETED, effects, is_reported)
+
+
+@pytest.mark.parametrize("retries", [0, 1])
+@pytest.mark.parametrize(
+    ("call", "is_reported"), [("ship(folder, 0)", True), ("ship(folder, 1)", True), ("order(folder)", False)]
+)
+def test_a_retry_reports_that_a_called_task_may_have_undone_a_kept_call(story, retries, call, is_reported):
+    story.start(f"""
+        @task
+        def ship(folder, depth):
+            if depth:
+                return ship(folder, depth - 1).result()
+            try:
+                glitch_once(folder).result()
+            except Declined:
+                act(folder, "refund").result()
+                raise
+
+        @task
+        def order(folder):
+            with locked(folder):
+                glitch_once(folder).result()
+
+        @task(retries={retries})
+        def root(folder, x):
+            act(folder, "charge").result()
+            {call}.result()
+    """)
+    if not retries:
+        story.finish()
+        story.retry("% 2", "% 1")
+    assert (story.finish(), story.effects.count("charge")) == (State.COMPLETED, 1)
+    assert ("their failures: 'ship" in story.warnings) == is_reported
+
+
+def test_a_retry_that_makes_no_new_call_says_so(story):
+    story.start(CAUGHT.format(retries=1, body="assert not act(folder, 'poll').result()"))
+    assert (story.finish(), story.effects) == (State.FAILED, "poll")
+    assert "kept the results of all its calls" in story.run.reason
 
 
 def test_a_timeout_is_replayed_in_a_loop_that_makes_no_call(story):

@@ -155,3 +155,22 @@ def test_an_ending_holder_cleans_up_although_its_call_hangs(beamline, tmp_path, 
     assert ledger.effects() == ["open", "hang", "park", "close"]
     assert ("its timeout of 5 s" in run.reason) == (end == "timeout")
     assert {task.attempt for dag in run.view().dags.values() for task in dag.tasks if task.name == "root"} == {1}
+
+
+def test_all_nodes_go_through_a_set_in_the_same_order(beamline):
+    beamline.start("b", ["other"])
+    beamline.await_ready()
+    source = """
+import os
+
+@task
+def order():
+    return list(set(map(str, range(50)))), os.getenv("PYTHONHASHSEED")
+
+@workflow
+def main():
+    return order(), order.options(queue="other")()
+"""
+    first, second = beamline.submit(beamline.write("sets.py", HEADER + source)).result()
+    assert first == second
+    assert first[1] == beamline.environment.get("PYTHONHASHSEED")

@@ -13,7 +13,7 @@ from meshflow.core.retry.history import History
 from meshflow.core.retry.undone_calls import RELEASED, MadeCall, UndoneCalls
 from meshflow.core.retry.updated_files import expect_last_updates
 from meshflow.core.run.call_paths import call_path, instance_paths, split_root
-from meshflow.core.run.caught_failures import CallSummary, caught_failures
+from meshflow.core.run.caught_failures import CallSummary, caught_failures, undoes_outer_calls
 from meshflow.core.run.task_table import AttemptRow, attempt_rows
 from meshflow.ids import NO_NODE, RunId
 from meshflow.protocol.earlier_calls import EarlierCall, EarlierCalls, EarlierTask
@@ -53,10 +53,14 @@ class CallArchive:
         """The call of each called task and instance."""
         self._made: dict[int, list[MadeCall]] = {}
         """By their callers."""
+        self._doubtful: dict[int, dict[int, str]] = {}
+        """The places and sites of those that have cleaned up, unless an ordinary call follows."""
         self._latest: dict[int, dict[str, tuple[TaskCalled, list[int]]]] = {}
         """The last call with each key, and its tasks, by their callers."""
         self._failures: dict[int, AttemptRow] = {}
         self._with_instruments: dict[int, None] = {}
+        self._undoing: dict[int, None] = {}
+        """The failed callers that have cleaned up for calls of the callers above them."""
         self._turn = 0
         self._waits: dict[int, ValueWait] = {}
         self._renewed: dict[str, None] = {}
@@ -118,7 +122,19 @@ class CallArchive:
         may_undo = entry.is_cleanup if entry.facts is None else entry.facts.may_undo
         calls[entry.site] = replace(calls[entry.site], may_undo=may_undo)
         self._latest.setdefault(entry.caller, {})[entry.key] = replace(entry, spec=b"", payloads={}), tasks
-        self._made.setdefault(entry.caller, []).append(MadeCall(may_undo, [self.paths[task] for task in tasks]))
+        if not may_undo and not is_wait:
+            self._note_fallbacks(entry.caller)
+        made = self._made.setdefault(entry.caller, [])
+        if may_undo and entry.facts is not None and not entry.facts.is_cleanup:
+            self._doubtful.setdefault(entry.caller, {})[len(made)] = entry.site
+        made.append(MadeCall(may_undo, [self.paths[task] for task in tasks]))
+
+    def _note_fallbacks(self, caller: int) -> None:
+        """The caller goes on with an ordinary call; see `Caller.has_undone`."""
+        calls = self.calls[self.paths[caller]]
+        for index, site in self._doubtful.pop(caller, {}).items():
+            calls[site] = replace(calls[site], may_undo=False)
+            self._made[caller][index] = self._made[caller][index]._replace(may_undo=False)
 
     def _add_task(self, task: int, caller: str, defined_as: str) -> None:
         path, view = self.paths[task], self._table.tasks[task]
@@ -164,7 +180,7 @@ class CallArchive:
     def close(self, with_effects: Iterable[int]) -> None:
         """The log is read. The tasks `with_effects` have done more than their results can stand for. So have the
         callers of waits, because an answer also depends on the results before its caller."""
-        for task in self._latest:
+        for task in reversed(self._latest):  # A caller needs to know of those below it.
             self._keep_caught_failures(task)
         expect_last_updates(self.tasks, {task.caller: None for task in self.tasks.values()})
         waits = [logged.caller for task, logged in self._logged.items() if self._table.spec_of(task).wait_name]
@@ -190,7 +206,10 @@ class CallArchive:
         for entry, tasks in latest.values():
             has_completed = all(self._table.tasks[task].state is State.COMPLETED for task in tasks)
             has_effects = has_completed and not self._logged[tasks[0]].is_wait
-            summaries.append(CallSummary(entry.key, entry.facts, not has_completed, has_effects))
+            undoes_earlier = any(task in self._undoing for task in tasks)
+            summaries.append(CallSummary(entry.key, entry.facts, not has_completed, has_effects, undoes_earlier))
+        if self._table.tasks[caller].state is not State.COMPLETED and undoes_outer_calls(summaries):
+            self._undoing[caller] = None
         caught = caught_failures(summaries, self._table.tasks[caller].outcome)
         calls = self.calls[self.paths[caller]]
         for key, (entry, tasks) in latest.items():

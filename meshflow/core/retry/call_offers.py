@@ -82,6 +82,11 @@ class CallOffers:
         """The number of results that are offered."""
         return sum(task.end is not None and self._is_open(task.path) for task in self._archive.tasks.values())
 
+    @property
+    def has_fresh_start(self) -> bool:
+        """Whether a caller repeats its finished calls, although their results may be the same."""
+        return any(map(self._is_open, self._archive.undone.voided))
+
     def _repeated(self) -> Iterator[EarlierTask]:
         archive, history = self._archive, self._dag.history
         failed = [task for number, task in archive.logged_tasks() if history.keepable_end(number) is None]

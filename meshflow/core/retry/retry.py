@@ -361,7 +361,8 @@ class Retry:
         while batches := (yield from self._read_log(inbox_of(self._old.run), len(inbox))):
             inbox += batches
         unused, dropped = unused_values(inbox, self._dags.values())
-        self._inbox = unused if self._is_forcing else [*repeated_values(inbox, self._dags.values()), *unused]
+        asks_again = self._is_forcing or any(offers.has_fresh_start for _, offers in self._call_offers())
+        self._inbox = unused if asks_again else [*repeated_values(inbox, self._dags.values()), *unused]
         return dropped
 
     def _read_run(self) -> Steps[tuple[list[DagStarted], dict[str, DagEnded], dict[RunId, list[int]]]]:

@@ -56,6 +56,7 @@ def describe_past(fold: DagRun, call: Call) -> PastCall:
         ended_at=sent_at or call.ended_at,
         cancelled_turn=call.cancelled_turn,
         cancelled_at=call.cancelled_at,
+        attempt=call.attempt,
     )
 
 

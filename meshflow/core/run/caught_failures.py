@@ -1,10 +1,11 @@
 """Which failed calls a retry of their caller repeats.
 
 A failure is *overtaken* if the caller has seen it, and has then made a call that has completed. Repeating it would
-change the order of effects: the card that was declined would be charged after the other one.
+change the order of effects: the card that was declined would be charged after the other one. A failed caller that has
+cleaned up for the calls before it is overtaken too.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from meshflow.protocol.call_facts import CallFacts
@@ -19,6 +20,8 @@ class CallSummary(NamedTuple):
     has_failed: bool
     has_completed: bool
     """False for waits, which have no effects."""
+    undoes_earlier: bool = False
+    """Whether it has failed, and `undoes_outer_calls` is true of its own calls."""
 
 
 class CaughtFailures(NamedTuple):
@@ -29,6 +32,16 @@ class CaughtFailures(NamedTuple):
     """Those of them that the caller gets again. The others run again, and the run warns if they complete."""
 
 
+def undoes_outer_calls(calls: Iterable[CallSummary]) -> bool:
+    """Whether a caller with these calls has cleaned up before it had anything of its own to undo."""
+    for call in calls:
+        if call.undoes_earlier or (call.facts is not None and call.facts.may_undo):
+            return True
+        if call.has_completed:
+            break
+    return False
+
+
 def caught_failures(calls: Sequence[CallSummary], outcome: Outcome) -> CaughtFailures:
     """For a caller that has made these calls in this order, and has ended with this outcome."""
     failed = {call.key: None for call in calls if call.has_failed}
@@ -36,11 +49,13 @@ def caught_failures(calls: Sequence[CallSummary], outcome: Outcome) -> CaughtFai
     seen = [key for call in calls[: last + 1] if call.facts for key in call.facts.seen_failures]
     overtaken = {key: None for key in seen if key in failed}
     has_other_cause = outcome.cause is not Cause.RAISED or (bool(outcome.task) and len(failed) > len(overtaken))
+    first = next((index for index, call in enumerate(calls) if call.has_completed), len(calls))
+    undoing = {call.key: None for call in calls[first:] if call.undoes_earlier}
     if has_other_cause:
-        return CaughtFailures(overtaken, overtaken)
+        return CaughtFailures(overtaken | undoing, overtaken)
     # The caller may have raised because of any of them, unless it has repeated the call with success.
     completed = {_content(call.key): None for call in calls if call.has_completed}
-    return CaughtFailures(overtaken, {key: None for key in overtaken if _content(key) in completed})
+    return CaughtFailures(overtaken | undoing, {key: None for key in overtaken if _content(key) in completed})
 
 
 def _content(key: str) -> str:

@@ -51,7 +51,7 @@ WORDINGS = {
     ),
     Topic.OUT_OF_ORDER: Wording(
         "a retry has repeated calls after the calls that had followed their failures: ",
-        "check their side effects; to repeat all calls in order, clean up in `finally`",
+        "check their side effects; to repeat all calls in order, clean up in a `finally` of their caller",
     ),
     Topic.IGNORED_VALUE: Wording(
         "a task has cancelled or left a wait whose value had arrived: ", "the sender may think that it was used"
@@ -72,6 +72,15 @@ WORDINGS = {
     Topic.REFUSED_CALL: Wording(
         "calls were refused, because their caller had to end: ",
         "if they clean up, do their work by hand, and move them into `finally`",
+    ),
+    Topic.SKIPPED_CALL: Wording(
+        "a retry has taken another path than the failed attempt, which had called ",
+        "check that this has undone no call that was kept; to repeat all calls, clean up in `finally`",
+    ),
+    Topic.FAILED_CLEANUP: Wording("a clean-up has failed: ", "check it, and finish it by hand"),
+    Topic.EARLY_CLEANUP: Wording(
+        "a clean-up has not waited for calls of its block: ",
+        "read their .result() in the `try` or `with` block, or if they do not need it, start them outside",
     ),
     Topic.BLOCKED_CLEANUP: Wording("a deadlock has kept these tasks from cleaning up: ", "do their work by hand"),
     Topic.EXCLUDED: Wording(

@@ -18,7 +18,7 @@ from functools import lru_cache
 from typing import assert_never
 
 from meshflow.core.run.call_paths import call_path
-from meshflow.core.run.caught_failures import CallSummary, caught_failures
+from meshflow.core.run.caught_failures import CallSummary, caught_failures, undoes_outer_calls
 from meshflow.core.run.needs import RunNeeds, with_lender
 from meshflow.protocol import wire
 from meshflow.protocol.call_facts import CallFacts, ResourceHold
@@ -118,6 +118,8 @@ class Call(Struct, frozen=False):
     """Whether its caller was ending when it ended."""
     is_after_stop: bool = False
     """Whether the run was stopping when it ended."""
+    undoes_earlier: bool = False
+    """As in `CallSummary`."""
     is_overtaken: bool = False
     has_wait_below: bool = False
     made_turn: int = 0
@@ -157,8 +159,9 @@ class Caller(Struct, frozen=False):
     """The turn at which an attempt has last failed."""
     is_repeatable: bool = True
     """Whether no call below it has `at_most_once`."""
+    has_cleaned_up: bool = False
     has_undone: bool = False
-    """Whether one of the calls in `made` may have undone others."""
+    """Whether it has cleaned up, or its last call may have. If ordinary calls follow, such a call was a fallback."""
     ending: Outcome | None = None
     """With which it ends after its clean-up; None: it goes on."""
 
@@ -237,7 +240,9 @@ class TaskCalls:
             caller.by_key[call.key].is_superseded = True
         caller.by_key[call.key] = caller.open[call.key] = call
         caller.made.append(call)
-        caller.has_undone |= call.facts is not None and call.facts.may_undo
+        if call.facts is not None and not dag.tasks[dag.result].wait_name:
+            caller.has_cleaned_up |= call.facts.is_cleanup
+            caller.has_undone = caller.has_cleaned_up or call.facts.may_undo
         call.made_turn = caller.next_turn()
         self._attach(call)
         if any(task.takes_value for task in dag.tasks.values()):
@@ -383,6 +388,8 @@ class TaskCalls:
         if end.state not in (State.COMPLETED, State.SKIPPED):
             self.failures[end.task] = end
             call.has_failure |= end.state is not State.STOPPED or not end.attempt
+            if end.task in self.callers:
+                call.undoes_earlier |= undoes_outer_calls(map(self._summary, self.callers[end.task].made))
         call.open_count -= 1
         caller = self.callers[call.caller]
         if not call.open_count and caller.open.get(call.key) is call:
@@ -425,7 +432,7 @@ class TaskCalls:
 
     def _summary(self, call: Call) -> CallSummary:
         has_completed = bool(call.ended_turn) and not call.has_failure and not self.specs[call.result].wait_name
-        return CallSummary(call.key, call.facts, call.has_failure, has_completed)
+        return CallSummary(call.key, call.facts, call.has_failure, has_completed, call.undoes_earlier)
 
     def _void(self, task: int) -> None:
         caller = self.callers[task]
@@ -434,5 +441,6 @@ class TaskCalls:
         caller.made.clear()
         caller.by_key.clear()
         caller.superseded_keys.clear()
+        caller.has_cleaned_up = False
         caller.has_undone = False
         self.changed[task] = None

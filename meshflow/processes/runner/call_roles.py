@@ -23,6 +23,7 @@ _CALLS = ("CALL", "CALL_KW", "CALL_FUNCTION_EX", "SEND")
 _RAISES = ("RAISE_VARARGS", "RERAISE")
 _RETURNS = ("RETURN_VALUE", "RETURN_CONST")
 _JUMPS = ("JUMP_FORWARD", "JUMP_BACKWARD", "JUMP_BACKWARD_NO_INTERRUPT")
+_STATEMENT_ENDS = ("POP_", "STORE_", "JUMP_", "RAISE_", "YIELD_", "GET_")
 _AWAITS = ("GET_AWAITABLE", "SEND", "YIELD_VALUE", "RESUME", "JUMP_BACKWARD_NO_INTERRUPT", "CLEANUP_THROW", "END_SEND")
 
 
@@ -61,6 +62,19 @@ def role_of_call(task_code: CodeType | None, *, has_seen_failure: bool) -> Role:
     return Role(has_handlers, is_cleanup, may_undo, is_in_handler, is_failing)
 
 
+def enclosing_blocks() -> Iterator[tuple[object, tuple[int, ...]]]:
+    """For the call that this thread is making: a key for each frame, with its open blocks that may clean up."""
+    for frame in _user_frames(sys._getframe()):
+        if frame.f_code.co_exceptiontable:
+            yield (id(frame), id(frame.f_code)), _place(frame.f_code, frame.f_lasti).blocks
+
+
+def is_call_returned() -> bool:
+    """Whether that call is a part of a `return` statement in such a block."""
+    frame = next(_user_frames(sys._getframe()))
+    return _place(frame.f_code, frame.f_lasti).is_returned
+
+
 def _user_frames(frame: FrameType | None) -> Iterator[FrameType]:
     """From the innermost one to the function of the task, thread or asyncio task."""
     while frame is not None and _is_runtime(frame):
@@ -87,6 +101,8 @@ class _Place(NamedTuple):
     """Whether the function does not catch that exception."""
     passes_errors_on: bool
     """Whether the function does not catch an exception of the call."""
+    blocks: tuple[int, ...]
+    is_returned: bool
 
     @property
     def is_cleanup(self) -> bool:
@@ -114,6 +130,8 @@ def _place(code: CodeType, offset: int) -> _Place:
         leads_to_raise=flow.always_raises(index, is_uncaught=False),
         fails_function=flow.always_raises(index, is_uncaught=True),
         passes_errors_on=handler is None or flow.always_raises(handler, is_uncaught=True),
+        blocks=flow.blocks(index),
+        is_returned=flow.is_returned(index),
     )
 
 
@@ -136,14 +154,41 @@ class _Flow:
         offset = self._steps[index].offset
         return next((self.index_at(entry.target) for entry in self._table if entry.start <= offset < entry.end), None)
 
-    def running_handlers(self, index: int) -> tuple[int, ...]:
-        """One number for each `except` or `finally` clause around the instruction that is handling an exception. Python
-        guards each with code that restores the previous exception."""
+    def _with_handlers(self, index: int) -> list[int]:
         chain = [index]
         handler = self.handler_of(index)
         while handler is not None and handler not in chain:
             chain.append(handler)
             handler = self.handler_of(handler)
+        return chain
+
+    def blocks(self, index: int) -> tuple[int, ...]:
+        """One number for each block around the instruction that has `with` or `finally`."""
+        return tuple(filter(self._runs_always, self._with_handlers(index)[1:]))
+
+    def _runs_always(self, handler: int) -> bool:
+        if self._steps[handler].opname != "PUSH_EXC_INFO":
+            return False
+        for step in self._steps[handler + 1 :]:
+            if step.opname in ("CHECK_EXC_MATCH", "CHECK_EG_MATCH", "POP_TOP"):
+                return False
+            if step.opname in (*_CALLS, "WITH_EXCEPT_START"):
+                break
+        return True
+
+    def is_returned(self, index: int) -> bool:
+        """Whether the value is still on the stack at the end of its block."""
+        for later in range(index + 1, len(self._steps)):
+            if self._steps[later].opname.startswith(_STATEMENT_ENDS):
+                break
+            if self.handler_of(later) != self.handler_of(index):
+                return True
+        return False
+
+    def running_handlers(self, index: int) -> tuple[int, ...]:
+        """One number for each `except` or `finally` clause around the instruction that is handling an exception. Python
+        guards each with code that restores the previous exception."""
+        chain = self._with_handlers(index)
         guards = [each for inner, each in pairwise(chain) if self._steps[inner].opname != "PUSH_EXC_INFO"]
         return tuple([each for each in guards if self._steps[each].opname == "COPY"])
 

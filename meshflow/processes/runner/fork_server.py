@@ -46,6 +46,7 @@ from meshflow.interpreter import process_environment
 from meshflow.packing import bundles
 from meshflow.processes.ipc.fork_requests import COMMAND, REPORT, Command, Endpoints, Imports, ProcessSetup, Report
 from meshflow.processes.ipc.frames import RunTask, pack
+from meshflow.processes.ipc.hash_seed import hide_hash_seed
 from meshflow.processes.runner import code_folder, grant, preload, shared_memory, taint
 from meshflow.processes.runner.exit import NO_CHILDREN
 from meshflow.processes.runner.node_link import NodeLink
@@ -86,6 +87,7 @@ def main(control_fileno: int, imports_fileno: int | None = None, node_name: str 
     """Serve the node at the other end of the control socket, until the node is gone. In a forked process, run its
     tasks. The other arguments are for a forked fork server that has become one of another Python."""
     sys.argv = [_PROGRAM]
+    hide_hash_seed()
     gc.enable()  # All imports are done. After `watch`, this would count as a change by a task.
     faulthandler.enable()
     # Log messages of a task are part of its output. A task may change this, for example with `basicConfig(force=True)`.

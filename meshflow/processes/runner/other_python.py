@@ -17,6 +17,7 @@ from types import FrameType
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from meshflow.interpreter.loaded_modules import INSTALLED
+from meshflow.processes.ipc.hash_seed import with_hash_seed
 
 if TYPE_CHECKING:  # The other Python may not have its packages yet.
     from meshflow.protocol.profile import Interpreter
@@ -44,7 +45,8 @@ def enter(interpreter: "Interpreter", node_name: str, filenos: tuple[int, int]) 
     for fileno in filenos:
         os.set_inheritable(fileno, True)
     try:
-        os.execv(interpreter.python, command(interpreter, _START, [*filenos, node_name]))
+        arguments = command(interpreter, _START, [*filenos, node_name])
+        os.execve(interpreter.python, arguments, with_hash_seed({**os.environ}))
     except OSError as problem:
         print(f"{interpreter.python} cannot be started: {problem}", file=sys.stderr, flush=True)
         os._exit(1)

@@ -6,6 +6,7 @@ warning; `at_most_once` refuses.
 
 import math
 import sys
+import threading
 import time
 from collections import OrderedDict, deque
 from collections.abc import Callable, Mapping, Sequence
@@ -52,7 +53,10 @@ class Replay:
         """By name, the first new call that was made while past ones were missing."""
         self._latest_turn = 0.0
         """Of the calls that this attempt has made. A new call is later than all others."""
+        self._turns: dict[int, int] = {}
+        """For each earlier attempt, the turn of its call that was found last."""
         self._has_repeated = False
+        self._has_started_any = False
         self._running: set[str] = set()
         """The calls that were open when they were found."""
         self._open_waits: list[str] = []
@@ -70,6 +74,15 @@ class Replay:
     def has_diverged(self) -> bool:
         """Whether another restart would probably repeat calls."""
         return self._has_repeated or bool(self._missing and self._substitutes)
+
+    @property
+    def is_futile_retry(self) -> bool:
+        """Whether this attempt has only read the results with which an earlier one has failed."""
+        return (
+            bool(self._found)
+            and not self._has_started_any
+            and all(call.is_before_failure for call in self.calls.values())
+        )
 
     @property
     def is_behind(self) -> bool:
@@ -164,13 +177,16 @@ class Replay:
         if call is not None and not call.is_repeatable:
             del self._unrepeatable[call.name][key]
 
-    def note_found(self, key: str, *, has_ended: bool) -> None:
+    def note_found(self, key: str, ends: Mapping[str, CallEnd]) -> None:
         """The caller has made a past call again."""
         call = self.calls[key]
+        has_ended = key in ends
+        self._check_order(call, ends)
         self._tick_off(key)
         self._latest_turn = max(self._latest_turn, call.made_turn)
         if not has_ended:
             self._running.add(key)
+            self._has_started_any = True
         if not has_ended and call.takes_value:
             self._open_waits.append(key)
             self._inbox_due_at = time.monotonic() + _INBOX_S
@@ -179,6 +195,21 @@ class Replay:
             self.note_use(key)
             if self.clock is not None:
                 self.clock.note_found(call.facts.at)
+
+    def _check_order(self, call: PastCall, ends: Mapping[str, CallEnd]) -> None:
+        """Equal calls are told apart by their order alone, like the readings of a detector after each move."""
+        if call.made_turn < self._turns.get(call.attempt, 0) and not call.is_optional and _is_sequential():
+            self._tell(Topic.DIVERGED, "/order", f"has called {_signature(call)} in another order than before")
+        if not call.is_optional:
+            self._turns[call.attempt] = call.made_turn
+        if threading.current_thread() is threading.main_thread():
+            return
+        end = ends.get(call.key)
+        first = ends.get(f"{call.key.partition('.')[0]}.1")
+        if end and first and not (end.failure or first.failure) and end.values != first.values:
+            self._tell(
+                Topic.DIVERGED, "/threads", f"has threads that may swap the results of equal calls of {call.name!r}"
+            )
 
     def note_use(self, key: str) -> None:
         """The caller makes or awaits a call. If it is a past one, the running event loop needs a clock."""
@@ -201,6 +232,7 @@ class Replay:
 
     def note_new(self, name: str, facts: CallFacts, *, is_expected: bool) -> None:
         """The caller has started a call that is not in its record. `is_expected`: this shows no divergence."""
+        self._has_started_any = True
         if self.clock is not None:
             self.clock.is_live = True
         if not self._missing:
@@ -210,6 +242,7 @@ class Replay:
         if self._missing and not is_expected and name not in self._substitutes:
             self._substitutes[name] = facts
             if _is_sequential():  # Otherwise the missing calls may still come.
+                self._report_extra(name)
                 self._report_missing(is_final=False)
 
     def note_end(self, end: CallEnd) -> None:
@@ -235,11 +268,23 @@ class Replay:
             self._check_reads()
             self._check_outputs()
 
+    def _report_extra(self, name: str) -> None:
+        expected = next(iter(self._missing.values()))
+        if not expected.is_before_failure and all(call.name != name for call in self._missing.values()):
+            self._tell(Topic.DIVERGED, "/extra", f"has called {name!r} where it had called {expected.name!r}")
+
+    def report_elapsed_time(self, place: str) -> None:
+        """The caller has a condition on elapsed time at this place. After a failure, a deadline should begin anew."""
+        if not all(call.is_before_failure for call in self.calls.values()):
+            self._tell(Topic.DIVERGED, "/clock", f"measures elapsed time in {place}, which has begun anew")
+
     def _report_missing(self, *, is_final: bool) -> None:
         first_by_name = {call.name: call for call in reversed(self._missing.values())}
         for call in sorted(first_by_name.values(), key=lambda call: call.made_turn):
             if call.name in self._substitutes:
                 self._tell(Topic.DIVERGED, call.name, _difference(call, self._substitutes[call.name]))
+            elif is_final and call.is_before_failure:
+                self._warn(Note(Topic.SKIPPED_CALL, _signature(call), call.name))
             elif is_final:
                 self._tell(Topic.DIVERGED, call.name, f"has not called {_signature(call)} again")
 
@@ -267,7 +312,7 @@ def _signature(call: PastCall) -> str:
 def _difference(past: PastCall, now: CallFacts) -> str:
     """How a new call differs from a past call of the same task."""
     start = f"has called {past.name!r} with"
-    if past.takes_value:
+    if past.takes_value and (past.facts is None or past.facts.arguments in ((), now.arguments)):
         return f"has asked for {past.name!r} again"
     if past.facts is None:
         return f"{start} other arguments than before"

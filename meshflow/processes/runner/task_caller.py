@@ -11,7 +11,7 @@ import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
-from functools import partial
+from functools import cached_property, partial
 from types import CodeType, FrameType
 from typing import TYPE_CHECKING, Any
 
@@ -33,7 +33,9 @@ from meshflow.processes.runner.call_requests import CallRequests, Identity
 from meshflow.processes.runner.call_roles import Role, role_of_call
 from meshflow.processes.runner.call_settings import CallSettings
 from meshflow.processes.runner.caller_termination import is_in_call_code
+from meshflow.processes.runner.elapsed_time import condition_on_elapsed_time
 from meshflow.processes.runner.ended_calls import EndedCalls
+from meshflow.processes.runner.guarded_calls import GuardedCalls
 from meshflow.processes.runner.owner_channel import CallClient, CallsRefused, OwnerChannel, RunStopping
 from meshflow.protocol.outcomes import Cause, Note, Outcome, Topic
 from meshflow.protocol.records import State, Value
@@ -96,6 +98,7 @@ class TaskCaller:
         self._handled: set[str] = set()
         """The failed tasks whose errors were raised in this task."""
         self._cleanups: dict[str, None] = {}
+        self._guarded = GuardedCalls()
         self._awaited: dict[object, AwaitedCalls] = {}
         self._awaited_keys: set[str] = set()
         self._forwarded = ""
@@ -112,12 +115,20 @@ class TaskCaller:
             from meshflow.processes.runner.replay import Replay  # Most callers never restart.
 
         self._ends.await_void_calls()
-        return Replay(name, self._owner.past_calls if self._ends.keeps_facts else list, self._owner.warn)
+        replay = Replay(name, self._owner.past_calls if self._ends.keeps_facts else list, self._owner.warn)
+        if self._timed_place:
+            replay.report_elapsed_time(self._timed_place)
+        return replay
+
+    @cached_property
+    def _timed_place(self) -> str:
+        with _unobserved():
+            return condition_on_elapsed_time(self._describer.own_code)
 
     @property
     def has_diverged(self) -> bool:
         """Whether another restart would probably repeat calls."""
-        return self._replay is not None and self._replay.has_diverged
+        return bool(self._timed_place) or (self._replay is not None and self._replay.has_diverged)
 
     def _now(self) -> float:
         """The time by the caller's clock (`loop_clock.py`)."""
@@ -197,6 +208,8 @@ class TaskCaller:
         is_failing = role.is_failing and not call.arguments and not self._owner.is_stopped  # A stop lets tasks finish.
         if role.is_cleanup and (is_failing or self._owner.is_ending):
             self._cancel_open_calls()
+        elif role.is_cleanup and not role.is_in_handler and not call.arguments:
+            self._follow_guarded_calls()
         data = run_data.RunData()
         with self._lock, _unobserved(), run_data.collected(data):
             self._settings.complete_steps(call)
@@ -235,12 +248,14 @@ class TaskCaller:
                 self._ends.expect(call.dag.result_task, key, identity.site, is_harmless=role.may_undo or call.is_wait)
             end = self._ends.by_key.get(key)
             if self._replay is not None and key in self._replay.calls:
-                self._replay.note_found(key, has_ended=end is not None)
+                self._replay.note_found(key, self._ends.by_key)
             if end is None:
                 name = self._start_checked(call, replace(pack(), key=key), data, is_repeated=key != identity.key)
             else:
                 name = end.name
             self._track(key, call)
+            if role.has_handlers and not role.is_cleanup:
+                self._guarded.add(key, call.dag.result_task)
         return CallHandle(name, self, key, identity.site)
 
     def _start_checked(self, call: WiredCall, request: StartCall, data: run_data.RunData, *, is_repeated: bool) -> str:
@@ -289,6 +304,16 @@ class TaskCaller:
             self._owner.ask(CallEnds, CancelCall(key))
         for key in keys:
             self._mark_read(key)
+
+    def _follow_guarded_calls(self) -> None:
+        """A clean-up begins. It waits only for returned calls, because others may run until it stops them."""
+        calls = self._guarded.take_left()
+        for call in calls:
+            if call.is_returned:
+                self._ends.first([call.key])
+        for call in calls:
+            if call.key not in self._ends.by_key and call.key not in self._unused_waits:
+                self._owner.warn(Note(Topic.EARLY_CLEANUP, repr(call.task), call.task))
 
     def _cancel_await(self, key: str) -> None:
         past = None if self._replay is None else self._replay.calls.get(key)
@@ -424,7 +449,9 @@ class TaskCaller:
         """Clean-up calls end before their caller: they may need its instrument, and a retry must follow them."""
         with suppress(RequestFailed):
             for key in [*self._cleanups] if self._owner.termination.allows_calls() else ():
-                self._ends.first([key])
+                end = self._ends.first([key])
+                if end.failure is not None and self._owner.is_told_to_end:
+                    self._owner.warn(Note(Topic.FAILED_CLEANUP, repr(end.name), end.name))
 
     def conclude(self, ended: AttemptEnd) -> AttemptEnd:
         """The end of the attempt, as the owner must learn it."""
@@ -441,6 +468,13 @@ class TaskCaller:
             )
         if self._forwarded and ended.state is State.COMPLETED:
             return replace(ended, outcome=replace(ended.outcome, cause=Cause.FORWARDED, task=self._forwarded))
+        if (
+            ended.outcome.cause is Cause.RAISED
+            and not ended.outcome.task
+            and self._replay
+            and self._replay.is_futile_retry
+        ):
+            return replace(ended, outcome=ended.outcome.with_remark("its retry has kept the results of all its calls"))
         return self._without_own_traceback(ended) if ended.outcome.task else ended
 
     def _warn_of_leftovers(self) -> None:

@@ -25,6 +25,7 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from meshflow.processes.ipc.fork_requests import COMMAND, FIRST_SERVER, REPORT, Command, Report
+from meshflow.processes.ipc.hash_seed import with_hash_seed
 from meshflow.system import out_of_memory, pinned_code, process_tree
 
 if TYPE_CHECKING:
@@ -96,7 +97,7 @@ class ServerProcess:
                 self.process = subprocess.Popen(
                     pinned_code.command(_START, str(theirs.fileno())),
                     stdin=subprocess.PIPE,
-                    env=self._environment,
+                    env=with_hash_seed(self._environment),
                     umask=umask,
                     pass_fds=[theirs.fileno()],
                     start_new_session=True,  # The node handles Ctrl-C at its terminal.

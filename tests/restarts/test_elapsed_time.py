@@ -1,0 +1,23 @@
+import pytest
+
+from meshflow.processes.runner.elapsed_time import condition_on_elapsed_time
+
+
+@pytest.mark.parametrize(
+    ("lines", "line"),
+    [
+        (["end = time.time() + 20", "while time.time() < end:", "  poll()"], 3),
+        (["began = monotonic()", "for _ in x:", "  passed = monotonic() - began", "  if passed > 5: break"], 5),
+        (["x.end = datetime.now(UTC) + DAY", "return datetime.datetime.now(UTC) >= x.end"], 3),
+        (["def inner():", "  began = time()", "  return time() - began > 5"], 4),
+        (["began = time.time()", "while x < 5:", "  print(time.time() - began)"], None),
+        (["while time.time() < x:", "  poll()"], None),
+        (["end = now().result() + 20", "while now().result() < end: poll()"], None),
+        (["end = await shop.now() + 20", "while shop.now().result() < end: poll()"], None),
+        (["end = loop.time() + 20", "while loop.time() < end: poll()"], None),
+        (["first = x.time", "return x.time > first"], None),
+    ],
+)
+def test_only_a_comparison_of_two_readings_counts(lines, line):
+    code = compile("\n  ".join(["async def caller(x):", *lines]), "/project/flow.py", "exec")
+    assert condition_on_elapsed_time([code]) == (f"line {line} of flow.py" if line else "")
