@@ -707,6 +707,70 @@ def test_a_retry_reports_that_a_called_task_may_have_undone_a_kept_call(story, r
     assert ("their failures: 'ship" in story.warnings) == is_reported
 
 
+GIVEN_UP = """
+@task
+def visa(folder, *, context):
+    write(folder, context, "visa")
+    time.sleep(600)
+
+@task
+def saga(folder):
+    with locked(folder):
+        glitch_once(folder).result()
+
+def once_running(call, folder):
+    while "visa" not in Path(folder, "ledger").read_text():
+        time.sleep(0.01)
+    return call
+"""
+
+
+@pytest.mark.parametrize("retries", [0, 1])
+@pytest.mark.parametrize(
+    ("first", "effects"),
+    [
+        ("saga(folder).result()", "lock glitch unlock"),
+        ("asyncio.run(asyncio.wait_for(once_running(visa(folder), folder), 0.5))", "visa"),
+        ("call = once_running(visa(folder), folder); time.sleep(0.5); call.cancel()", "visa"),
+    ],
+)
+def test_a_retry_does_not_repeat_a_call_that_the_caller_has_given_up(story, retries, first, effects):
+    body = f"with contextlib.suppress(Declined, TimeoutError): {first}\n"
+    body += "    act(folder, 'cash').result()\n    flaky(folder, 'ship').result()"
+    story.start(GIVEN_UP + CAUGHT.format(retries=retries, body=body))
+    if not retries:
+        story.finish()
+        story.retry()
+    assert (story.finish(), story.effects, story.warnings) == (State.COMPLETED, f"{effects} cash ship ship", "")
+
+
+@pytest.mark.parametrize("retries", [0, 1])
+def test_a_fresh_start_after_a_failed_cleanup_is_reported(story, retries):
+    story.start(MEASURE.format(retries=retries, options="", handler="except Declined: decline(folder).result(); raise"))
+    story.finish()
+    assert "a clean-up has failed: 'decline'" in story.warnings
+    if not retries:
+        assert "The clean-up of root has not finished" in story.run.plan_retry().doubts[0]
+
+
+def test_a_retry_repeats_a_called_workflow_that_has_cleaned_up(story):
+    Path("library.py").write_text(
+        HEADER + LEAVES + "@workflow\ndef measure(folder):\n"
+        "    try: return glitch_once(folder, after=act(folder, 'open'))\n    finally: act(folder, 'close')"
+    )
+    story.start("import library" + CAUGHT.format(retries=0, body="library.measure(folder).result()"))
+    story.finish()
+    story.retry()
+    assert story.effects == "open glitch close open glitch close"
+
+
+def test_an_ending_caller_can_catch_a_keyboard_interrupt(story):
+    story.start(CLEANUP.format(cleanup="act(folder, 'park')").replace("finally", "except KeyboardInterrupt"))
+    story.reach("never")
+    story.run.cancel()
+    assert (story.finish(), story.effects) == (State.CANCELLED, "park")
+
+
 def test_a_retry_that_makes_no_new_call_says_so(story):
     story.start(CAUGHT.format(retries=1, body="assert not act(folder, 'poll').result()"))
     assert (story.finish(), story.effects) == (State.FAILED, "poll")

@@ -159,7 +159,7 @@ def test_an_ending_holder_cleans_up_although_its_call_hangs(beamline, tmp_path, 
 
 def test_all_nodes_go_through_a_set_in_the_same_order(beamline):
     beamline.start("b", ["other"])
-    beamline.await_ready()
+    beamline.await_ready("b")
     source = """
 import os
 
@@ -174,3 +174,20 @@ def main():
     first, second = beamline.submit(beamline.write("sets.py", HEADER + source)).result()
     assert first == second
     assert first[1] == beamline.environment.get("PYTHONHASHSEED")
+
+
+def test_a_generator_of_a_failed_caller_cleans_up(beamline, tmp_path):
+    ledger = Ledger(tmp_path)
+    source = """
+def points(folder):
+    with locked(folder):
+        yield
+
+@task
+def root(folder, x):
+    remaining = points(folder)
+    for _ in remaining:
+        decline(folder).result()
+"""
+    run = beamline.submit(beamline.write("points.py", HEADER + LEAVES + source + FOOTER), {"folder": str(tmp_path)})
+    assert (finish(run), ledger.effects()) == (State.FAILED, ["lock", "declined", "unlock"])

@@ -97,7 +97,7 @@ class CallArchive:
                 if row.is_last:
                     self._add_result(row)
                     self._note_end(row)
-                if row.is_last and row.state is State.FAILED:
+                if row.is_last and (row.state is State.FAILED or row.outcome.cause is Cause.ABANDONED):
                     self._failures[row.task] = row
 
     def _add_call(self, entry: TaskCalled) -> None:
@@ -216,15 +216,36 @@ class CallArchive:
             calls[entry.site] = replace(calls[entry.site], is_overtaken=key in caught.overtaken)
             for row in filter(None, map(self._failures.get, tasks)):
                 self._offer_failure(row, is_kept=key in caught.kept)
+            if key not in caught.kept and self._has_cleaned_up_after_failure(tasks):
+                self.undone.void([self.paths[task] for task in tasks if self.paths[task] in self.tasks])
+
+    def _has_cleaned_up_after_failure(self, tasks: list[int]) -> bool:
+        """For the tasks of a called workflow."""
+        cleanups = [task for task in tasks if self._table.spec_of(task).always]
+        has_failed = any(self._history.keepable_end(task) is None for task in tasks)
+        return has_failed and any(map(self._history.may_have_run, cleanups))
+
+    def unfinished_cleanups(self) -> Iterator[str]:
+        """The names of the callers whose clean-up has failed, or was interrupted."""
+        for caller, latest in self._latest.items():
+            view = self._table.tasks[caller]
+            entry, tasks = next(reversed(latest.values()))
+            is_unwinding = entry.facts is not None and entry.facts.may_undo and entry.facts.is_in_handler
+            is_done = view.state.is_final and all(self._table.tasks[task].state is State.COMPLETED for task in tasks)
+            if is_unwinding and not is_done and view.state is not State.COMPLETED:
+                yield view.name
 
     def _offer_failure(self, row: AttemptRow, *, is_kept: bool) -> None:
         task = self.tasks.get(self.paths[row.task])
         code = self._table.spec_of(row.task).fingerprint.partition(OF_LISTS)[0]
         if task is None:
             return
-        if is_kept and code and row.pickled_error and row.task not in self._callers:
-            outcome = Outcome(Cause.REUSED, row.outcome.summary, row.outcome.details).as_permanent()
-            self.tasks[task.path] = replace(task, code=code, end=with_outcome(row.entry, outcome))
+        if is_kept and code:
+            is_given_up = row.outcome.cause in (Cause.TIMEOUT, Cause.ABANDONED)
+            cause = Cause.TIMEOUT if is_given_up else Cause.REUSED
+            outcome = Outcome(cause, row.outcome.summary, row.outcome.details).as_permanent()
+            end = replace(self._history.entry_of(row), state=State.FAILED)
+            self.tasks[task.path] = replace(task, code=code, end=with_outcome(end, outcome))
         elif task.end is not None and task.end.state is State.FAILED:
             self.tasks[task.path] = replace(task, end=None)
 

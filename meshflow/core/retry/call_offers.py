@@ -102,6 +102,11 @@ class CallOffers:
             reason = self._archive.undone.voided.get(task.path, NOT_COMPLETED)
             yield task.name, FORCED if task.is_forced else reason
 
+    def doubts(self) -> Iterator[str]:
+        """Sentences for the plan."""
+        for name in self._archive.unfinished_cleanups():
+            yield f"The clean-up of {name} has not finished; check what it has left undone."
+
     def ran_at_most_once(self) -> list[str]:
         """The names of the unrepeatable tasks that would run again, or that might not find their earlier attempts."""
         once = [task for task in self._archive.tasks.values() if task.is_unrepeatable and not self._is_kept(task.path)]

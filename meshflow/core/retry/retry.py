@@ -482,7 +482,8 @@ class Retry:
                     yield from (Rerun(dag_name, task.name, NEW) for task in self._revision.dags[dag_name].spec.tasks)
 
     def _warnings(self) -> tuple[str, ...]:
-        doubts = {
+        doubts = {text: None for _, offers in self._call_offers() for text in offers.doubts()}
+        doubts |= {
             f"{reader} uses what {writer} writes, but has no edge from it, and so may start too early; add one.": None
             for reader, writer in self._ledger.unordered
         }

@@ -41,14 +41,21 @@ class UndoneCalls:
 
     def start_afresh(self, caller: str, reason: str = CLEANED_UP) -> None:
         """Invariant 1."""
-        below = [*self._with_descendants(self._children.get(caller, ()))]
-        for path in below:
+        self.void(self._children.get(caller, ()), reason)
+        self._forget_calls(caller)
+
+    def void(self, paths: Iterable[str], reason: str = CLEANED_UP) -> None:
+        """These tasks and all below them must run again."""
+        for path in self._with_descendants(paths):
             if self._tasks[path].end is not None:
                 self.voided[path] = reason
             self._tasks[path] = replace(self._tasks[path], end=None, undone_by="")
-        for calls in filter(None, map(self._calls.get, (caller, *below))):
-            for site, call in calls.items():
-                calls[site] = replace(call, has_ended=False, wait=None, may_undo=False, is_overtaken=False)
+            self._forget_calls(path)
+
+    def _forget_calls(self, caller: str) -> None:
+        calls = self._calls.get(caller, {})
+        for site, call in calls.items():
+            calls[site] = replace(call, has_ended=False, wait=None, may_undo=False, is_overtaken=False)
 
     def protect(self, caller: str, made: list[MadeCall]) -> None:
         """Invariant 2. The first call needs no earlier one."""

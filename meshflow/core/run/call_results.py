@@ -76,7 +76,7 @@ def _failure(fold: DagRun, call: Call) -> CallFailure | None:
         return None
     end = fold.calls.failures[cause]
     outcome = read_outcome(end)
-    facts = OutcomeFacts(outcome.cause, outcome.error)
+    facts = OutcomeFacts(Cause.TIMEOUT if call.has_timed_out else outcome.cause, outcome.error)
     return CallFailure(fold.tasks.names[cause], outcome.summary, outcome.details, facts, end.error)
 
 

@@ -113,6 +113,8 @@ class Call(Struct, frozen=False):
     """Those of its caller when the call was made, or last found."""
     attempt: int = 0
     """The attempt at its caller that has made it."""
+    has_timed_out: bool = False
+    """Whether a failed attempt has cancelled its await. Timers begin anew in a retry, so the call itself times out."""
     is_void: bool = False
     is_interrupted: bool = False
     """Whether its caller was ending when it ended."""
@@ -421,9 +423,12 @@ class TaskCalls:
         current = [call for call in caller.made if not call.is_superseded]
         caught = caught_failures([*map(self._summary, current)], outcome)
         for call in current:
+            if call.cancelled_turn and call.key in caught.kept:
+                call.has_timed_out = True
+                call.is_dropped = False
             call.cancelled_turn = 0
             call.is_interrupted = False
-            is_kept = call.key in caught.kept and not call.is_dropped  # The timers of asyncio begin anew.
+            is_kept = call.key in caught.kept and not call.is_dropped
             if call.ended_turn and call.has_failure and call.is_repeatable and not is_kept:
                 call.is_superseded = True
                 call.is_overtaken = call.key in caught.overtaken

@@ -5,6 +5,7 @@ Invariant: a terminated task sends requests only if its owner says that it is en
 
 import logging
 import sys
+import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import NoReturn, Protocol, TypeVar
@@ -42,6 +43,10 @@ class CallsRefused(BaseException):
 
 class RunStopping(CallsRefused):
     """Ends a task whose calls cannot run, because it must end, or its run is stopping."""
+
+
+class Interrupted(RunStopping, KeyboardInterrupt):
+    """`RunStopping` in the main thread, where programs expect Ctrl-C."""
 
 
 class CallClient(Protocol):
@@ -139,6 +144,8 @@ class OwnerChannel:
         asyncio = sys.modules.get("asyncio")
         if isinstance(refusal, RunStopping) and asyncio and asyncio._get_running_loop():
             raise asyncio.CancelledError from None  # As after SIGTERM.
+        if isinstance(refusal, RunStopping) and threading.current_thread() is threading.main_thread():
+            raise Interrupted from None
         raise refusal from None
 
     @contextmanager

@@ -21,6 +21,7 @@ import sys
 from collections.abc import Callable, Iterator
 from functools import partial
 from time import time as wall_clock  # A task may replace `time.time`.
+from traceback import clear_frames
 from typing import assert_never
 
 # This module does not use these imports, but nearly every task does. All task processes share the imports of the
@@ -330,6 +331,8 @@ class TaskRunner:
                 ended = pipeline.MUST_RUN  # The real attempt will tell.
             elif host is not None and not host.is_staged:  # Otherwise the paths refer to the task's own folder.
                 error_text = foreign_text(exc)
+            if host is not None and host.caller is not None:
+                clear_frames(exc.__traceback__)  # Open generators can still make calls to clean up.
         if host is not None and host.caller is not None:
             ended = host.caller.conclude(ended)
         del host  # Its caller holds the task.

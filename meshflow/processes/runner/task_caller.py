@@ -445,18 +445,18 @@ class TaskCaller:
             return None
         return map_leaves(returned, _result_if_handle) if handles else returned
 
-    def await_cleanups(self) -> None:
+    def await_cleanups(self, *, has_completed: bool = False) -> None:
         """Clean-up calls end before their caller: they may need its instrument, and a retry must follow them."""
         with suppress(RequestFailed):
             for key in [*self._cleanups] if self._owner.termination.allows_calls() else ():
                 end = self._ends.first([key])
-                if end.failure is not None and self._owner.is_told_to_end:
+                if end.failure is not None and not has_completed:
                     self._owner.warn(Note(Topic.FAILED_CLEANUP, repr(end.name), end.name))
 
     def conclude(self, ended: AttemptEnd) -> AttemptEnd:
         """The end of the attempt, as the owner must learn it."""
         inherited_roles.reset()
-        self.await_cleanups()
+        self.await_cleanups(has_completed=ended.state is State.COMPLETED)
         if self._replay is not None and self._owner.refusal is None:
             self._replay.finish(has_returned=ended.state is State.COMPLETED)
         if ended.state is State.COMPLETED:
