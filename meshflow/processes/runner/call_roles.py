@@ -5,6 +5,7 @@ import sys
 from bisect import bisect_right
 from collections.abc import Iterator
 from functools import lru_cache
+from inspect import CO_COROUTINE
 from itertools import pairwise
 from types import CodeType, FrameType
 from typing import Any, NamedTuple
@@ -79,8 +80,11 @@ def _user_frames(frame: FrameType | None) -> Iterator[FrameType]:
     """From the innermost one to the function of the task, thread or asyncio task."""
     while frame is not None and _is_runtime(frame):
         frame = frame.f_back
-    while frame is not None and not _is_runtime(frame):
-        yield frame
+    while frame is not None:
+        if not _is_runtime(frame):
+            yield frame
+        elif not frame.f_code.co_flags & CO_COROUTINE:  # Such as `asyncio.wait_for`, from Python 3.12.
+            return
         frame = frame.f_back
 
 
