@@ -731,7 +731,7 @@ def once_running(call, folder):
     [
         ("saga(folder).result()", "lock glitch unlock"),
         ("asyncio.run(asyncio.wait_for(once_running(visa(folder), folder), 0.5))", "visa"),
-        ("call = once_running(visa(folder), folder); time.sleep(0.5); call.cancel()", "visa"),
+        ("call = once_running(visa(folder), folder); call.cancel()", "visa"),
     ],
 )
 def test_a_retry_does_not_repeat_a_call_that_the_caller_has_given_up(story, retries, first, effects):
@@ -740,8 +740,31 @@ def test_a_retry_does_not_repeat_a_call_that_the_caller_has_given_up(story, retr
     story.start(GIVEN_UP + CAUGHT.format(retries=retries, body=body))
     if not retries:
         story.finish()
-        story.retry()
+        plan = story.run.plan_retry()
+        assert bool(plan.doubts) == (effects == "visa")
+        story.run = plan.start()
     assert (story.finish(), story.effects, story.warnings) == (State.COMPLETED, f"{effects} cash ship ship", "")
+
+
+def test_an_edited_caller_gives_a_call_that_has_timed_out_another_chance(story):
+    story.start("""
+        @task
+        def fit(folder):
+            while not Path(folder, "ledger").read_text():
+                time.sleep(0.01)
+            return "exact"
+
+        @task
+        async def root(folder, x):
+            try:
+                return await asyncio.wait_for(fit(folder), 0.05)
+            except TimeoutError:
+                x = await act(folder, "rough")
+            await decline(folder)
+    """)
+    story.finish()
+    assert "add --again fit" in story.run.plan_retry().doubts[0]
+    assert (story.retry("0.05", "1000"), story.run.result()) == (State.COMPLETED, "exact")
 
 
 @pytest.mark.parametrize("retries", [0, 1])

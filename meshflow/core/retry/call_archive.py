@@ -240,8 +240,9 @@ class CallArchive:
         code = self._table.spec_of(row.task).fingerprint.partition(OF_LISTS)[0]
         if task is None:
             return
-        if is_kept and code:
-            is_given_up = row.outcome.cause in (Cause.TIMEOUT, Cause.ABANDONED)
+        is_kept_timeout = row.outcome.cause is Cause.TIMEOUT and row.outcome.is_permanent
+        is_given_up = row.outcome.cause is Cause.ABANDONED or is_kept_timeout
+        if is_kept and code and (row.pickled_error or is_given_up):
             cause = Cause.TIMEOUT if is_given_up else Cause.REUSED
             outcome = Outcome(cause, row.outcome.summary, row.outcome.details).as_permanent()
             end = replace(self._history.entry_of(row), state=State.FAILED)

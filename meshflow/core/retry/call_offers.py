@@ -17,6 +17,8 @@ from meshflow.protocol import dependencies, wire
 from meshflow.protocol.dependencies import Kind
 from meshflow.protocol.earlier_calls import EarlierCall, EarlierCalls, EarlierTask, archive_key, offer_key, order_key
 from meshflow.protocol.graph import OF_LISTS, DagSpec, TaskSpec
+from meshflow.protocol.outcome_adapter import read_outcome
+from meshflow.protocol.outcomes import Cause
 from meshflow.protocol.records import Value
 from meshflow.protocol.requests import PutBlob
 from meshflow.protocol.structs import replace
@@ -106,6 +108,18 @@ class CallOffers:
         """Sentences for the plan."""
         for name in self._archive.unfinished_cleanups():
             yield f"The clean-up of {name} has not finished; check what it has left undone."
+        for task in self._archive.tasks.values():
+            if _is_given_up(task) and self._is_open(task.path) and not self._has_changed_root(task.path):
+                yield f"A call of {task.defined_as} stays cancelled; to repeat it, add --again {task.defined_as}."
+
+    def _has_changed_root(self, path: str) -> bool:
+        """Whether its callers may have other timeouts now."""
+        root = self._root(path)
+        number = None if root is None else self._map_number(root)
+        if root is None or number is None:
+            return True
+        old = self._dag.old_spec.tasks[self._dag.history.place(root)[0]]
+        return old.fingerprint != self._dag.spec.tasks[number].fingerprint
 
     def ran_at_most_once(self) -> list[str]:
         """The names of the unrepeatable tasks that would run again, or that might not find their earlier attempts."""
@@ -157,6 +171,8 @@ class CallOffers:
             task = replace(old, path=_renamed(old.path, names), caller=_renamed(old.caller, names))
             if task.end and (task.end.value.blob in gone or (task.path != old.path and _has_drawn(task))):
                 task = replace(task, end=None)
+            if _is_given_up(old) and self._has_changed_root(old.path):
+                task = replace(task, end=None)
             offer = wire.encode(replace(task, is_unrepeatable=False) if may_repeat else task)
             tasks.append((task, len(offer)))
             if self._is_open(old.path):
@@ -187,6 +203,11 @@ def _arguments(spec: DagSpec, task: TaskSpec) -> object:
 def _renamed(path: str, names: dict[str, str]) -> str:
     root, rest = split_root(path)
     return translate(root, names) + rest
+
+
+def _is_given_up(task: EarlierTask) -> bool:
+    """Whether its caller has cancelled it, and gets a timeout in its place."""
+    return task.end is not None and read_outcome(task.end).cause is Cause.TIMEOUT
 
 
 def _has_drawn(task: EarlierTask) -> bool:

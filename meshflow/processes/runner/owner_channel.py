@@ -30,7 +30,7 @@ from meshflow.protocol.task_calls import (
     WarnOfReplay,
 )
 
-_LOG = logging.getLogger(__name__)
+_LOG = logging.getLogger("meshflow")
 
 _MAX_WARNINGS = 4
 

@@ -6,6 +6,7 @@ Invariants:
 3. An ending task makes its first clean-up call after its other calls have ended.
 """
 
+import logging
 import sys
 import threading
 import time
@@ -61,6 +62,8 @@ from meshflow.tasks.step import Step
 if TYPE_CHECKING:
     from meshflow.processes.runner.awaited_calls import AwaitedCalls
     from meshflow.processes.runner.replay import Replay
+
+_LOG = logging.getLogger("meshflow")
 
 
 class TaskCaller:
@@ -123,7 +126,10 @@ class TaskCaller:
     @cached_property
     def _timed_place(self) -> str:
         with _unobserved():
-            return condition_on_elapsed_time(self._describer.own_code)
+            place = condition_on_elapsed_time(self._describer.own_code)
+        if place and self._may_suspend:
+            _LOG.warning("suspend=True has no effect, because the task measures elapsed time in %s", place)
+        return place
 
     @property
     def has_diverged(self) -> bool:
