@@ -5,13 +5,17 @@ A restart reads the clock anew, so such a deadline moves, although the calls sho
 
 import dis
 from collections.abc import Iterable, Sequence
-from itertools import dropwhile, groupby, takewhile
+from itertools import dropwhile, groupby, islice, takewhile
 from types import CodeType
 
 from meshflow.interpreter import byte_code
 
 _CLOCKS = frozenset(("time", "time_ns", "monotonic", "monotonic_ns", "perf_counter", "perf_counter_ns"))
 _CLOCK_METHODS = frozenset(("now", "utcnow"))
+_TIME_LIMITS = frozenset(("stop_after_delay", "stop_before_delay"))
+"""Of tenacity."""
+_ROUNDS = 3
+"""A reading is followed through at least this many functions."""
 _LOGGERS = ("print", "debug", "info", "warning", "progress")
 _EXITS = ("RETURN_", "RAISE_", "JUMP_FORWARD")
 _BRANCHES = ("POP_JUMP_", "JUMP_BACKWARD", "NOT_TAKEN")
@@ -21,33 +25,52 @@ _PREFIXES = ("PUSH_NULL", "PRECALL", "EXTENDED_ARG")
 
 def condition_on_elapsed_time(functions: Iterable[CodeType]) -> str:
     """The place of a comparison that depends on two readings of a clock; empty: there is none."""
-    for function in functions:
-        for code in byte_code.nested(function):
-            line = None if (_CLOCKS | _CLOCK_METHODS).isdisjoint(code.co_names) else _line_in(code)
-            if line is not None:
-                return f"line {line} of {code.co_filename.rpartition('/')[2]}"
+    codes = [code for function in functions for code in byte_code.nested(function)]
+    if all((_CLOCKS | _CLOCK_METHODS | _TIME_LIMITS).isdisjoint(code.co_names) for code in codes):
+        return ""
+    readings = _Readings()
+    for code in codes * _ROUNDS:
+        line = readings.follow(code)
+        if line is not None:
+            return f"line {line} of {code.co_filename.rpartition('/')[2]}"
     return ""
 
 
-def _line_in(code: CodeType) -> int | None:
-    instructions = [each for each in dis.get_instructions(code) if each.opname not in _PREFIXES]
-    readings_of: dict[str, set[object]] = {}
-    for line, group in groupby(instructions, _line_of):
-        steps = [*group]
-        readings: set[object] = set()
-        for index, step in enumerate(steps):
-            names = step.argval if isinstance(step.argval, tuple) else (step.argval,)
-            if _reads_clock(steps, index):
-                readings.add(step.positions)
-            elif _waits(step):  # The results of calls are replayed.
-                readings = set()
-            elif step.opname.startswith("STORE_"):
-                readings_of[names[0]] = {*readings}
-            elif step.opname.startswith("LOAD_") and step.opname != "LOAD_CONST":
-                readings.update(*[readings_of.get(name, ()) for name in names])
-            elif step.opname == "COMPARE_OP" and len(readings) > 1 and not _only_logs(instructions, step):
-                return line
-    return None
+class _Readings:
+    """The readings of clocks on which values depend. Attributes and functions are known by their names alone."""
+
+    def __init__(self) -> None:
+        self._of_attributes: dict[str, set[object]] = {}
+        self._of_functions: dict[str, set[object]] = {}
+
+    def follow(self, code: CodeType) -> int | None:
+        """Returns the line of a condition on elapsed time."""
+        instructions = [each for each in dis.get_instructions(code) if each.opname not in _PREFIXES]
+        of_variables: dict[str, set[object]] = {}
+        for line, group in groupby(instructions, _line_of):
+            steps = [*group]
+            readings: set[object] = set()
+            for index, step in enumerate(steps):
+                names = step.argval if isinstance(step.argval, tuple) else (step.argval,)
+                known = self._of_attributes if step.opname in (*_ATTRIBUTES, "STORE_ATTR") else of_variables
+                if step.argval in _TIME_LIMITS:
+                    return line
+                if _reads_clock(steps, index):
+                    readings.add(step.positions)
+                elif _waits(step):  # The results of calls are replayed.
+                    readings = set()
+                elif step.opname.startswith("STORE_"):
+                    known[names[0]] = {*readings}
+                elif step.opname.startswith("LOAD_") and step.opname != "LOAD_CONST":
+                    readings.update(*[known.get(name, ()) for name in names])
+                    readings.update((step.positions, each) for each in self._of_functions.get(step.argval, ()))
+                elif step.opname == "RETURN_VALUE" and readings:
+                    self._of_functions[code.co_name] = {*islice(readings, 2)}
+                elif step.opname == "COMPARE_OP" and len(readings) > 1:
+                    is_logged = any(each.argval in _LOGGERS for each in steps[:2])
+                    if not is_logged and not _only_logs(instructions, step):
+                        return line
+        return None
 
 
 def _line_of(step: dis.Instruction) -> int:
@@ -78,9 +101,8 @@ def _only_logs(instructions: Sequence[dis.Instruction], comparison: dis.Instruct
 
 
 def _reads_clock(steps: Sequence[dis.Instruction], index: int) -> bool:
-    """`loop.time()` does not count, because it is replayed."""
     step = steps[index]
-    if step.opname in _ATTRIBUTES:
-        return step.argval in _CLOCK_METHODS or (step.argval in _CLOCKS and steps[index - 1].argval == "time")
+    if step.opname in _ATTRIBUTES and step.argval in _CLOCK_METHODS:
+        return True
     is_called = any(each.opname == "CALL" and not each.arg for each in steps[index + 1 : index + 2])
-    return step.opname == "LOAD_GLOBAL" and step.argval in _CLOCKS and is_called
+    return is_called and step.opname.startswith("LOAD_") and step.argval in _CLOCKS
