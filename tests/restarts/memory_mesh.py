@@ -250,6 +250,8 @@ class MemoryMesh(OfflineMesh):
     def _pass_time(self):
         self._now = max(self._now, min(core.deadline() for core in self.cores.values()))
         for process in self._busy:
+            if process.kill_outcome:
+                os.kill(process.pid, signal.SIGURG)  # As the pool of a node does.
             if self._is_timeout_due and process.job.timeout_s and process.is_waiting and not process.kill_outcome:
                 self._end(process, Outcome(Cause.TIMEOUT, "ran longer than its timeout"))
         if self._is_timeout_due and self._suspended_timeout_s:

@@ -536,7 +536,7 @@ def test_a_thread_of_a_pool_cleans_up_only_for_the_work_that_a_cleanup_has_given
                     act(folder, "open").result()
                 finally:
                     pool.submit(lambda: act(folder, "close").result()).result()
-                pool.submit(lambda: wait_for("never").result()).result()
+                [*pool.map(lambda _: wait_for("never").result(), range(3))]
     """)
     story.reach("never")
     story.run.stop()

@@ -191,3 +191,36 @@ def root(folder, x):
 """
     run = beamline.submit(beamline.write("points.py", HEADER + LEAVES + source + FOOTER), {"folder": str(tmp_path)})
     assert (finish(run), ledger.effects()) == (State.FAILED, ["lock", "declined", "unlock"])
+
+
+@pytest.mark.parametrize("end", ["stop", "cancel"])
+def test_a_caller_cleans_up_although_its_pool_passes_no_interruption_on(beamline, tmp_path, end):
+    ledger = Ledger(tmp_path)
+    source = """
+from multiprocessing.pool import ThreadPool
+
+@task
+def root(folder, x):
+    with locked(folder), ThreadPool(2) as pool:
+        pool.map(lambda _: wait_for("never").result(), range(2))
+"""
+    run = beamline.submit(beamline.write("pool.py", HEADER + LEAVES + source + FOOTER), {"folder": str(tmp_path)})
+    eventually(lambda: "never_2" in open_tasks(run), "both waits")
+    getattr(run, end)()
+    finish(run)
+    assert ledger.effects() == ["lock", "unlock"]
+
+
+def test_a_waiting_caller_cleans_up_although_sigterm_has_not_interrupted_its_wait(beamline, tmp_path):
+    ledger = Ledger(tmp_path)
+    source = """
+import signal
+
+@task(timeout=5)
+def root(folder, x):
+    signal.siginterrupt(signal.SIGTERM, False)  # As if the signal came just before the wait.
+    with locked(folder):
+        wait_for("never").result()
+"""
+    run = beamline.submit(beamline.write("deaf.py", HEADER + LEAVES + source + FOOTER), {"folder": str(tmp_path)})
+    assert (finish(run), ledger.effects()) == (State.FAILED, ["lock", "unlock"])

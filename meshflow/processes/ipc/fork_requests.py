@@ -63,6 +63,8 @@ class Command(IntEnum):
     and reports, it is a process like those of tasks."""
     EXIT = 5
     """End this fork server, which has no processes. The number means nothing."""
+    WAKE = 6
+    """Let a process notice its SIGTERM (`runner/termination.py`)."""
 
 
 class Report(IntEnum):

@@ -63,6 +63,11 @@ def role_of_call(task_code: CodeType | None, *, has_seen_failure: bool) -> Role:
     return Role(has_handlers, is_cleanup, may_undo, is_in_handler, is_failing)
 
 
+def place_of_call() -> object:
+    """Equal for the calls that the same lines make."""
+    return tuple([(id(frame.f_code), frame.f_lineno) for frame in _user_frames(sys._getframe())])
+
+
 def enclosing_blocks() -> Iterator[tuple[object, tuple[int, ...]]]:
     """For the call that this thread is making: a key for each frame, with its open blocks that may clean up."""
     for frame in _user_frames(sys._getframe()):

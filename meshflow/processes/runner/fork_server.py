@@ -250,6 +250,8 @@ class ForkServer:
                 root = self._pids[number]
                 for pid in (root, *process_tree.descendants(root, process_tree.children_by_parent())):
                     process_tree.send_signal(pid, signal.SIGTERM)
+            case Command.WAKE if number in self._pids:
+                process_tree.send_signal(self._pids[number], signal.SIGURG)
             case Command.KILL if number in self._pids:
                 process_tree.send_signal(self._pids[number], signal.SIGKILL)
             case Command.RETIRE if number in self._pids:

@@ -14,7 +14,9 @@ from meshflow.core.run.notes import sentences
 from meshflow.errors import RequestFailed, UsageError
 from meshflow.packing.calls import Terminated
 from meshflow.pickling.run_data import RunData
+from meshflow.processes.runner.call_roles import place_of_call
 from meshflow.processes.runner.caller_termination import CallerTermination
+from meshflow.processes.runner.stuck_main_thread import interrupt_if_stuck
 from meshflow.protocol import wire
 from meshflow.protocol.call_facts import PastCall
 from meshflow.protocol.outcomes import Note, Topic
@@ -69,8 +71,12 @@ class OwnerChannel:
         self.termination = CallerTermination(client.ask_owner)
         self.refusal: CallsRefused | None = None
         """The first one."""
+        self.is_over = threading.Event()
+        """Set when the function of the task has ended."""
+        self._is_watching = False
         self._client = client
         self._is_ending = False
+        self._places: set[object] = set()
         self._saved_data: set[str] = set()
         self._warnings: set[tuple[Topic, str]] = set()
 
@@ -107,9 +113,12 @@ class OwnerChannel:
             name = self.ask(CallStarted, request).name
         except RequestFailed as refusal:
             self.refuse(CallsRefused(str(refusal)))
+        place = place_of_call()
         if name:
+            self._places.add(place)
             return name
-        if self.is_stopped or self.termination.has_raised:  # The task goes on, so it may be cleaning up.
+        has_gone_on = self.is_stopped or self.termination.has_raised
+        if has_gone_on and place not in self._places:  # Otherwise a worker has only taken its next item.
             self.warn(Note(Topic.REFUSED_CALL, repr(task), task))
         self.refuse(RunStopping())
 
@@ -146,7 +155,15 @@ class OwnerChannel:
             raise asyncio.CancelledError from None  # As after SIGTERM.
         if isinstance(refusal, RunStopping) and threading.current_thread() is threading.main_thread():
             raise Interrupted from None
+        if threading.current_thread() is not threading.main_thread():
+            self._watch_main_thread(Interrupted() if isinstance(refusal, RunStopping) else refusal)
         raise refusal from None
+
+    def _watch_main_thread(self, error: CallsRefused) -> None:
+        if not self._is_watching:
+            self._is_watching = True
+            arguments = (error, self.is_over)
+            threading.Thread(target=interrupt_if_stuck, args=arguments, name="meshflow-calls", daemon=True).start()
 
     @contextmanager
     def refusing(self) -> Iterator[None]:

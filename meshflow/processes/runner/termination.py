@@ -1,11 +1,16 @@
 """What SIGTERM does in a task process: it raises `Terminated`, so that the task can clean up. In processes that a task
-forks it has its default effect, as `multiprocessing` expects."""
+forks it has its default effect, as `multiprocessing` expects.
+
+Python misses a signal that arrives just before the main thread blocks. So SIGURG follows, which only wakes it up.
+"""
 
 import _signal  # type: ignore[import-not-found]
 import os
 import signal
 import sys
+import threading
 from _thread import get_ident
+from collections.abc import Callable
 from contextlib import suppress
 from types import FrameType
 from typing import NoReturn
@@ -15,12 +20,25 @@ from meshflow.packing.calls import Terminated
 
 _mask_before_fork: dict[int, set[int]] = {}
 """The blocked signals of each thread that is forking."""
+_pending: list[Callable[[], None]] = []
 
 
 def install() -> None:
     """Handle SIGTERM in this process, and not in those that it forks."""
     _signal.signal(_signal.SIGTERM, _raise_terminated)  # `signal.signal` checks many objects.
+    _signal.signal(_signal.SIGURG, _run_pending)
     os.register_at_fork(before=_block, after_in_parent=_unblock, after_in_child=_restore_default)
+
+
+def run_in_main_thread(function: Callable[[], None]) -> None:
+    """Like a signal handler, it may raise an exception there."""
+    _pending.append(function)
+    signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGURG)
+
+
+def _run_pending(*_: object) -> None:
+    while _pending:
+        _pending.pop()()
 
 
 def exit_terminated() -> NoReturn:

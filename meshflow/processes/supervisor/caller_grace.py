@@ -25,6 +25,11 @@ class CallerGrace:
         self._has_progressed = False
         self._until = math.inf
 
+    @property
+    def may_have_missed_signal(self) -> bool:
+        """Whether a terminated task still waits for its calls."""
+        return bool(self._actions) and not self._is_granted
+
     def note_signal(self, call: int, action: str) -> None:
         """The task has sent a signal about its calls."""
         self._actions[call] = action

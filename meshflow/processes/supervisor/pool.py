@@ -282,7 +282,12 @@ class Pool:
         """Send SIGTERM to the process and all its child processes, and SIGKILL after `grace_s`."""
         self.withdraw(process)
         self._link_of(process).command(Command.TERMINATE, process.number)
+        process.timers.append(self._loop.call_later(grace_s / 4, self._wake, process))
         process.timers.append(self._loop.call_later(grace_s, self._end_grace, process, grace_s))
+
+    def _wake(self, process: TaskProcess) -> None:
+        if process.caller_grace.may_have_missed_signal:
+            self._link_of(process).command(Command.WAKE, process.number)
 
     def _end_grace(self, process: TaskProcess, grace_s: float) -> None:
         if process.caller_grace.extend(self._loop.time()):
