@@ -323,6 +323,10 @@ CLOSE = 'act(folder, "close").result()'
             f"except Declined:\n        x = 1\n    if x:\n        {CLOSE}\n        raise OSError",
             "open glitch close open glitch",
         ),
+        (
+            f"except Declined:\n        {CLOSE}\n        x = 1\n    act(folder, 'log').result()\n    assert not x",
+            "open glitch close log open glitch log",
+        ),
         ("except Declined:\n        raise", "open glitch glitch"),
     ],
 )

@@ -13,7 +13,7 @@ from meshflow.core.retry.history import History
 from meshflow.core.retry.undone_calls import RELEASED, MadeCall, UndoneCalls
 from meshflow.core.retry.updated_files import expect_last_updates
 from meshflow.core.run.call_paths import call_path, instance_paths, split_root
-from meshflow.core.run.caught_failures import CallSummary, caught_failures, undoes_outer_calls
+from meshflow.core.run.caught_failures import CallSummary, caught_failures, has_undone, undoes_outer_calls
 from meshflow.core.run.task_table import AttemptRow, attempt_rows
 from meshflow.ids import NO_NODE, RunId
 from meshflow.protocol.earlier_calls import EarlierCall, EarlierCalls, EarlierTask
@@ -53,8 +53,6 @@ class CallArchive:
         """The call of each called task and instance."""
         self._made: dict[int, list[MadeCall]] = {}
         """By their callers."""
-        self._doubtful: dict[int, dict[int, str]] = {}
-        """The places and sites of those that have cleaned up, unless an ordinary call follows."""
         self._latest: dict[int, dict[str, tuple[TaskCalled, list[int]]]] = {}
         """The last call with each key, and its tasks, by their callers."""
         self._failures: dict[int, AttemptRow] = {}
@@ -122,19 +120,7 @@ class CallArchive:
         may_undo = entry.is_cleanup if entry.facts is None else entry.facts.may_undo
         calls[entry.site] = replace(calls[entry.site], may_undo=may_undo)
         self._latest.setdefault(entry.caller, {})[entry.key] = replace(entry, spec=b"", payloads={}), tasks
-        if not may_undo and not is_wait:
-            self._note_fallbacks(entry.caller)
-        made = self._made.setdefault(entry.caller, [])
-        if may_undo and entry.facts is not None and not entry.facts.is_cleanup:
-            self._doubtful.setdefault(entry.caller, {})[len(made)] = entry.site
-        made.append(MadeCall(may_undo, [self.paths[task] for task in tasks]))
-
-    def _note_fallbacks(self, caller: int) -> None:
-        """The caller goes on with an ordinary call; see `Caller.has_undone`."""
-        calls = self.calls[self.paths[caller]]
-        for index, site in self._doubtful.pop(caller, {}).items():
-            calls[site] = replace(calls[site], may_undo=False)
-            self._made[caller][index] = self._made[caller][index]._replace(may_undo=False)
+        self._made.setdefault(entry.caller, []).append(MadeCall(may_undo, [self.paths[task] for task in tasks]))
 
     def _add_task(self, task: int, caller: str, defined_as: str) -> None:
         path, view = self.paths[task], self._table.tasks[task]
@@ -205,11 +191,16 @@ class CallArchive:
         summaries = []
         for entry, tasks in latest.values():
             has_completed = all(self._table.tasks[task].state is State.COMPLETED for task in tasks)
-            has_effects = has_completed and not self._logged[tasks[0]].is_wait
+            is_wait = self._logged[tasks[0]].is_wait
+            has_effects = has_completed and not is_wait
             undoes_earlier = any(task in self._undoing for task in tasks)
-            summaries.append(CallSummary(entry.key, entry.facts, not has_completed, has_effects, undoes_earlier))
+            summaries.append(
+                CallSummary(entry.key, entry.facts, not has_completed, has_effects, is_wait, undoes_earlier)
+            )
         if self._table.tasks[caller].state is not State.COMPLETED and undoes_outer_calls(summaries):
             self._undoing[caller] = None
+        if all(each.facts for each in summaries) and not has_undone(summaries, self._table.tasks[caller].outcome):
+            self._note_fallbacks(caller)
         caught = caught_failures(summaries, self._table.tasks[caller].outcome)
         calls = self.calls[self.paths[caller]]
         for key, (entry, tasks) in latest.items():
@@ -218,6 +209,13 @@ class CallArchive:
                 self._offer_failure(row, is_kept=key in caught.kept)
             if key not in caught.kept and self._has_cleaned_up_after_failure(tasks):
                 self.undone.void([self.paths[task] for task in tasks if self.paths[task] in self.tasks])
+
+    def _note_fallbacks(self, caller: int) -> None:
+        """None of its calls in this log has undone others."""
+        calls = self.calls[self.paths[caller]]
+        for entry, _ in self._latest[caller].values():
+            calls[entry.site] = replace(calls[entry.site], may_undo=False)
+        self._made[caller] = [call._replace(may_undo=False) for call in self._made[caller]]
 
     def _has_cleaned_up_after_failure(self, tasks: list[int]) -> bool:
         """For the tasks of a called workflow."""

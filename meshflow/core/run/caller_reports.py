@@ -28,11 +28,12 @@ def caller_report(report: Finished, fold: DagRun) -> Finished:
         outcome = replace(caller.ending, details=caller.ending.details or details, notes=outcome.notes)
     elif report.state is not State.FAILED:
         return report
+    has_undone = fold.calls.has_undone(task, outcome)
     if fold.stop is not Stop.NONE and not fold.is_cleanup(task):
         outcome = outcome.as_permanent()
-    elif caller.has_undone and not caller.is_repeatable and fold.tasks.shapes[task].retries:
+    elif has_undone and not caller.is_repeatable and fold.tasks.shapes[task].retries:
         remark = "not retried: after its clean-up all its calls would run again, but one of them has at_most_once"
         outcome = outcome.as_permanent().with_remark(remark)
-    elif caller.has_undone and fold.history.failures[task] < fold.tasks.shapes[task].retries:
+    elif has_undone and fold.history.failures[task] < fold.tasks.shapes[task].retries:
         outcome = outcome.with_remark("it has cleaned up, so a retry repeats all its calls")
     return with_outcome(report, outcome)

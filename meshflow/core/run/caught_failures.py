@@ -20,7 +20,8 @@ class CallSummary(NamedTuple):
     has_failed: bool
     has_completed: bool
     """False for waits, which have no effects."""
-    undoes_earlier: bool = False
+    is_wait: bool
+    undoes_earlier: bool
     """Whether it has failed, and `undoes_outer_calls` is true of its own calls."""
 
 
@@ -56,6 +57,16 @@ def caught_failures(calls: Sequence[CallSummary], outcome: Outcome) -> CaughtFai
     # The caller may have raised because of any of them, unless it has repeated the call with success.
     completed = {_content(call.key): None for call in calls if call.has_completed}
     return CaughtFailures(overtaken | undoing, {key: None for key in overtaken if _content(key) in completed})
+
+
+def has_undone(calls: Sequence[CallSummary], outcome: Outcome) -> bool:
+    """Whether such a caller has cleaned up. A call that only may have undone others was a fallback, if the caller has
+    gone on with ordinary calls, and a retry takes the same path."""
+    facts = [call.facts for call in calls if call.facts is not None and not call.is_wait]
+    if not any(each.may_undo for each in facts):
+        return False
+    caught = caught_failures(calls, outcome)
+    return facts[-1].may_undo or any(each.is_cleanup for each in facts) or caught.kept != caught.overtaken
 
 
 def _content(key: str) -> str:

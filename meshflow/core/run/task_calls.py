@@ -18,7 +18,7 @@ from functools import lru_cache
 from typing import assert_never
 
 from meshflow.core.run.call_paths import call_path
-from meshflow.core.run.caught_failures import CallSummary, caught_failures, undoes_outer_calls
+from meshflow.core.run.caught_failures import CallSummary, caught_failures, has_undone, undoes_outer_calls
 from meshflow.core.run.needs import RunNeeds, with_lender
 from meshflow.protocol import wire
 from meshflow.protocol.call_facts import CallFacts, ResourceHold
@@ -161,9 +161,6 @@ class Caller(Struct, frozen=False):
     """The turn at which an attempt has last failed."""
     is_repeatable: bool = True
     """Whether no call below it has `at_most_once`."""
-    has_cleaned_up: bool = False
-    has_undone: bool = False
-    """Whether it has cleaned up, or its last call may have. If ordinary calls follow, such a call was a fallback."""
     ending: Outcome | None = None
     """With which it ends after its clean-up; None: it goes on."""
 
@@ -242,9 +239,6 @@ class TaskCalls:
             caller.by_key[call.key].is_superseded = True
         caller.by_key[call.key] = caller.open[call.key] = call
         caller.made.append(call)
-        if call.facts is not None and not dag.tasks[dag.result].wait_name:
-            caller.has_cleaned_up |= call.facts.is_cleanup
-            caller.has_undone = caller.has_cleaned_up or call.facts.may_undo
         call.made_turn = caller.next_turn()
         self._attach(call)
         if any(task.takes_value for task in dag.tasks.values()):
@@ -418,7 +412,7 @@ class TaskCalls:
         self.with_handlers.pop(task, None)
         caller.ending = None
         caller.failed_turn = caller.turn
-        if caller.has_undone:
+        if self.has_undone(task, outcome):
             self._void(task)
         current = [call for call in caller.made if not call.is_superseded]
         caught = caught_failures([*map(self._summary, current)], outcome)
@@ -435,9 +429,14 @@ class TaskCalls:
                 caller.superseded_keys[call.key] = None
                 del caller.by_key[call.key]
 
+    def has_undone(self, task: int, outcome: Outcome) -> bool:
+        """Whether a caller that fails with this outcome must start afresh."""
+        return has_undone([self._summary(call) for call in self.callers[task].made if not call.is_superseded], outcome)
+
     def _summary(self, call: Call) -> CallSummary:
-        has_completed = bool(call.ended_turn) and not call.has_failure and not self.specs[call.result].wait_name
-        return CallSummary(call.key, call.facts, call.has_failure, has_completed, call.undoes_earlier)
+        is_wait = bool(self.specs[call.result].wait_name)
+        has_completed = bool(call.ended_turn) and not call.has_failure and not is_wait
+        return CallSummary(call.key, call.facts, call.has_failure, has_completed, is_wait, call.undoes_earlier)
 
     def _void(self, task: int) -> None:
         caller = self.callers[task]
@@ -446,6 +445,4 @@ class TaskCalls:
         caller.made.clear()
         caller.by_key.clear()
         caller.superseded_keys.clear()
-        caller.has_cleaned_up = False
-        caller.has_undone = False
         self.changed[task] = None
