@@ -30,6 +30,9 @@ _EXIT_S = 1.0
 _loops: "dict[int, SharedLoop]" = {}
 """By process id."""
 
+_TASK_CREATORS = ("asyncio.", "meshflow.processes.runner.inherited_roles")
+"""The modules that create asyncio tasks for other code."""
+
 
 def shared_loop() -> "SharedLoop":
     """The loop of this process, for its main thread."""
@@ -72,7 +75,7 @@ class SharedLoop:
 
     def _create_task(self, loop: Any, coroutine: Any, /, **options: Any) -> "asyncio.Task[Any]":
         frame = sys._getframe(1)
-        while frame.f_back is not None and frame.f_globals.get("__package__") == "asyncio":
+        while frame.f_back is not None and frame.f_globals.get("__name__", "").startswith(_TASK_CREATORS):
             frame = frame.f_back
         task = asyncio.Task(coroutine, loop=loop, **options)
         is_meshflow = frame.f_globals.get("__name__", "").startswith("meshflow.")

@@ -11,6 +11,8 @@ from typing import Any
 import pytest
 
 from meshflow.models.event_loop import SharedLoop
+from meshflow.processes.runner import inherited_roles
+from meshflow.processes.runner.call_roles import Role
 from tests.patience import PATIENCE_S
 
 
@@ -35,6 +37,8 @@ def test_loop_stays_but_context_and_threads_do_not(shared: Any) -> None:
 
 @pytest.mark.parametrize("is_call", [False, True])
 def test_leftovers_are_cancelled_by_their_origin(shared: Any, is_call: bool) -> None:
+    inherited_roles.pass_on(Role)  # As after a task that has called tasks.
+
     def helper() -> Any:
         return asyncio.create_task(asyncio.Event().wait())
 

@@ -54,9 +54,10 @@ def _wrap_threads() -> None:
 
     @wraps(submit)
     def submit_with_role(pool: ThreadPoolExecutor, function: Any, /, *arguments: Any, **keywords: Any) -> Any:
-        if _current_role is Role:
+        role = _current_role()
+        if not role.may_undo:  # The observer must see the usual stack.
             return submit(pool, function, *arguments, **keywords)
-        return submit(pool, _run_with_role, _current_role(), function, *arguments, **keywords)
+        return submit(pool, _run_with_role, role, function, *arguments, **keywords)
 
     threading.Thread.start = start_with_role  # type: ignore[method-assign, assignment]
     ThreadPoolExecutor.submit = submit_with_role  # type: ignore[method-assign, assignment]
@@ -64,7 +65,10 @@ def _wrap_threads() -> None:
 
 def _run_with_role(role: Role, function: Any, /, *arguments: Any, **keywords: Any) -> Any:
     _roles[threading.current_thread()] = role
-    return function(*arguments, **keywords)
+    try:
+        return function(*arguments, **keywords)
+    finally:
+        _roles[threading.current_thread()] = Role()
 
 
 @cache
