@@ -364,8 +364,9 @@ def remove(folder: str, mesh: str, is_last: bool = False, keeps_roster: bool = F
         for path in filter(os.path.exists, (state / "mesh.key", key_note(mesh))):
             os.unlink(path)
     if (was_there or is_last) and not nodes(mesh):
-        with suppress(FileNotFoundError):
-            (state / "health").unlink()
+        for health in (state / "health", *_find(state, ".health.*")):  # A killed node may leave a draft.
+            with suppress(FileNotFoundError):
+                os.unlink(health)
         for runtime in (each for each in runtime_folders(mesh) if not _has_other_hosts(each)):
             shutil.rmtree(runtime, ignore_errors=True)
             rest = [*runtime.parent.glob("*")]

@@ -216,6 +216,7 @@ def test_up_and_down_after_nodes_have_died_and_with_a_host_away(hosts: Hosts) ->
     assert again.stdout.splitlines()[0].endswith("queues workflow,dag"), "the node here has its earlier options"
 
     kill_for_good(lab2)
+    (lab2.home / ".local/state/meshflow/default/.health.draft").touch()  # As if it was killed while it wrote.
     lab1.machine.run("ip", "route", "add", "unreachable", ADDRESSES["lab3"])
     try:
         away = lab1.run("meshflow down", 1)
