@@ -21,6 +21,7 @@ from typing import NamedTuple
 
 import pytest
 
+from meshflow.processes.ipc.hash_seed import with_hash_seed
 from meshflow.processes.supervisor import launcher
 from meshflow.store import process_start
 from tests.forking import server
@@ -36,7 +37,7 @@ class Program(NamedTuple):
 
 PROGRAMS = {
     "store": Program("store.process_main", variables=process_start._MEMORY),
-    "fork server": Program("processes.runner.fork_server", variables=launcher._MEMORY),
+    "fork server": Program("processes.runner.fork_server", variables=with_hash_seed(launcher._MEMORY)),
     "node": Program(
         "cli.app cli.commands.node services.private_node workers node.serve node.log_writer store.store_process",
         starts=("store", "fork server"),
@@ -100,7 +101,7 @@ def _server(name: str, turn: int) -> int:
     with own, theirs:
         process = subprocess.Popen(
             [sys.executable, "-P", server.__file__, ROOM],
-            env={**ForkingPopen.variables, **program.variables, "OPTIONS": options, "ROOM": ROOM},
+            env={**program.variables, **ForkingPopen.variables, "OPTIONS": options, "ROOM": ROOM},
             stdin=theirs.fileno(),
             stdout=subprocess.DEVNULL,
             pass_fds=[*servers.values()],

@@ -15,6 +15,8 @@ import threading
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
+from meshflow.processes.ipc.hash_seed import with_hash_seed
+
 CHECKOUT = os.path.abspath(os.path.join(__file__, "../../.."))
 
 _PYTHON = sys.executable
@@ -89,7 +91,8 @@ class ForkingPopen(subprocess.Popen):
         environment = {name: os.fsdecode(text) for name, text in given.items()}
         fits = max(len(ascii(command)), len(ascii(environment))) < len(ROOM)
         numbers = [0, 1, 2, *options.get("pass_fds", ())]
-        if read_at_start(environment) != self.variables or not fits or max(numbers) >= FIRST_SERVER_FILENO:
+        variables = with_hash_seed({**self.variables}) if name == "fork server" else self.variables
+        if read_at_start(environment) != variables or not fits or max(numbers) >= FIRST_SERVER_FILENO:
             return None
         if (server := type(self).server_for(name)) is None:
             return None
