@@ -315,8 +315,10 @@ def test_a_new_draft_needs_a_new_approval(start, tmp_path):
         return approved
 
     run = start(parent, retries=2)
-    for value in "abc":
+    for value in "ab":
         run.send("ok", value)
+    with suppress(UsageError):  # The run needs no third value, so it may have ended.
+        run.send("ok", "c")
     assert result(run) == (2, "b")
 
 
