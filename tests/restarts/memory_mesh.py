@@ -239,7 +239,8 @@ class MemoryMesh(OfflineMesh):
         self._settle()
         while not is_done():
             assert time.monotonic() < give_up_at, f"stuck with {[each.job.name for each in self._busy]}"
-            is_working = any(not each.signal_count for each in self._busy)
+            # The grace of a stopping node passes in real time, in which simulated minutes would go by.
+            is_working = any(not each.signal_count or each.kill_outcome is NODE_STOPPED for each in self._busy)
             ready = wait([each.pipe for each in self._busy], 0.1 if is_working else 0)
             if ready:
                 self._receive(next(each for each in self._busy if each.pipe in ready))
