@@ -3,6 +3,7 @@ import pytest
 from meshflow.client import dependency_check
 from meshflow.client.client import Client
 from tests.restarts.memory_mesh import MemoryMesh
+from tests.restarts.story import Story
 
 
 @pytest.fixture
@@ -21,3 +22,8 @@ def mesh(tmp_path, monkeypatch):
 def client(mesh):
     with Client(mesh=mesh) as client:
         yield client
+
+
+@pytest.fixture
+def story(mesh, client, tmp_path):
+    return Story(mesh, client, tmp_path / "effects")

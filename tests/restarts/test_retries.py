@@ -1,0 +1,308 @@
+"""Which calls `retries=` and `meshflow retry` keep, and which they repeat."""
+
+from pathlib import Path
+
+import pytest
+
+from meshflow.errors import UsageError
+from meshflow.protocol.records import State
+from tests.restarts.programs import HEADER, LEAVES
+
+MEASURE = """
+@task(retries={retries})
+def root(folder, x):
+    act.options({options})(folder, "open").result()
+    try:
+        glitch_once(folder).result()
+    {handler}
+"""
+
+
+CLOSE = 'act(folder, "close").result()'
+
+
+@pytest.mark.parametrize("retries", [0, 1])
+@pytest.mark.parametrize(
+    ("handler", "effects"),
+    [
+        (f"finally:\n        {CLOSE}", "open glitch close open glitch close"),
+        (f"except Declined:\n        x = {CLOSE}\n        raise", "open glitch close open glitch"),
+        (f"except Declined:\n        {CLOSE}\n        x = 1\n    assert not x", "open glitch close open glitch"),
+        (
+            f"except Declined:\n        x = 1\n    if x:\n        {CLOSE}\n        raise OSError",
+            "open glitch close open glitch",
+        ),
+        (
+            f"except Declined:\n        {CLOSE}\n        x = 1\n    act(folder, 'log').result()\n    assert not x",
+            "open glitch close log open glitch log",
+        ),
+        ("except Declined:\n        raise", "open glitch glitch"),
+    ],
+)
+def test_a_retry_starts_afresh_only_after_a_cleanup(story, retries, handler, effects):
+    story.start(MEASURE.format(retries=retries, options="", handler=handler))
+    if not retries:
+        assert story.finish() is State.FAILED
+        story.retry("% 2", "% 1")
+    assert (story.finish(), story.effects, story.warnings) == (State.COMPLETED, effects, "")
+
+
+@pytest.mark.parametrize("retries", [0, 1])
+def test_a_fallback_keeps_finished_calls_and_a_repeated_failure_is_reported(story, retries):
+    story.start(
+        MEASURE.format(retries=retries, options="", handler=f"except Declined:\n        x = {CLOSE}\n    assert not x")
+    )
+    if not retries:
+        story.finish()
+        story.retry("% 2", "% 1")
+    assert (story.finish(), story.effects) == (State.COMPLETED, "open glitch close glitch")
+    assert "after the calls that had followed their failures: 'glitch_once" in story.warnings
+
+
+def test_at_most_once_refuses_a_fresh_start(story):
+    story.start(MEASURE.format(retries=1, options="at_most_once=True", handler=f"finally:\n        {CLOSE}"))
+    assert (story.finish(), story.effects) == (State.FAILED, "open glitch close")
+    assert "Declined (not retried" in story.run.reason
+    with pytest.raises(UsageError, match="at_most_once"):
+        story.retry()
+
+
+COMPLETED = """
+@task
+def expose(folder, seconds, *, context):
+    write(folder, context, "expose")
+
+@task
+def root(folder, x):
+    with locked(folder):
+        expose(folder, 1).result()
+    act(folder, "analyze").result()
+"""
+
+
+@pytest.mark.parametrize(("old", "new"), [('"expose")', '"EXPOSE".lower())'), ("folder, 1)", "folder, 2)")])
+def test_an_edited_call_does_not_run_alone_behind_a_cleanup(story, old, new):
+    story.start(COMPLETED)
+    story.finish()
+    assert story.retry(old, new) is not State.COMPLETED
+    assert "retry this run" in story.run.reason
+    assert story.retry() is State.COMPLETED
+    assert story.effects == "lock expose unlock analyze unlock lock expose unlock analyze"
+
+
+def test_an_edit_after_the_cleanup_of_a_completed_caller_keeps_its_calls(story):
+    story.start(COMPLETED)
+    story.finish()
+    story.retry("analyze", "plot")
+    assert story.effects == "lock expose unlock analyze unlock plot"
+    story.retry(again="expose")
+    assert story.effects.endswith("plot lock expose unlock plot")
+
+
+def test_a_fresh_start_asks_for_an_approval_again(story):
+    story.start("""
+        @task
+        def root(folder, x):
+            with locked(folder):
+                x = wait_for("ok", about="Is the hutch clear?").result()
+                assert x == 2
+            return x
+    """)
+    story.reach("ok")
+    assert story.finish(ok=1) is State.FAILED
+    story.run = story.run.retry()
+    story.reach("ok")
+    assert (story.finish(ok=2), story.run.result()) == (State.COMPLETED, 2)
+
+
+CAUGHT = """
+@task
+def flaky(folder, effect, *, context):
+    write(folder, context, effect)
+    if Path(folder, "ledger").read_text().count(effect) == 1:
+        raise Declined
+
+@task(retries={retries})
+def root(folder, x):
+    {body}
+"""
+
+
+@pytest.mark.parametrize("retries", [0, 1])
+@pytest.mark.parametrize(
+    ("body", "effects", "is_reported"),
+    [
+        (
+            "with contextlib.suppress(Declined): decline(folder).result()\n"
+            "    act(folder, 'close').result()\n    flaky(folder, 'ship').result()",
+            "declined close ship ship",
+            False,
+        ),
+        (
+            "act(folder, 'pay').result()\n    try: decline(folder).result()\n"
+            "    except Declined: act(folder, 'mail').result()\n    flaky(folder, 'ship').result()",
+            "pay declined mail ship ship",
+            False,
+        ),
+        (
+            "try: flaky(folder, 'visa').result()\n    except Declined: x = decline(folder).result()",
+            "visa declined visa",
+            False,
+        ),
+        (
+            "call = wait([flaky(folder, 'expose')])\n    act(folder, 'close').result()\n    call.result()",
+            "expose close expose",
+            True,
+        ),
+    ],
+)
+def test_a_retry_keeps_a_failure_that_the_caller_has_got_over(story, retries, body, effects, is_reported):
+    story.start("from meshflow import wait" + CAUGHT.format(retries=retries, body=body))
+    if not retries:
+        story.finish()
+        story.retry()
+    assert (story.finish(), story.effects, bool(story.warnings)) == (State.COMPLETED, effects, is_reported)
+
+
+@pytest.mark.parametrize("retries", [0, 1])
+@pytest.mark.parametrize(
+    ("call", "is_reported"), [("ship(folder, 0)", True), ("ship(folder, 1)", True), ("order(folder)", False)]
+)
+def test_a_retry_reports_that_a_called_task_may_have_undone_a_kept_call(story, retries, call, is_reported):
+    story.start(f"""
+        @task
+        def ship(folder, depth):
+            if depth:
+                return ship(folder, depth - 1).result()
+            try:
+                glitch_once(folder).result()
+            except Declined:
+                act(folder, "refund").result()
+                raise
+
+        @task
+        def order(folder):
+            with locked(folder):
+                glitch_once(folder).result()
+
+        @task(retries={retries})
+        def root(folder, x):
+            act(folder, "charge").result()
+            {call}.result()
+    """)
+    if not retries:
+        story.finish()
+        story.retry("% 2", "% 1")
+    assert (story.finish(), story.effects.count("charge")) == (State.COMPLETED, 1)
+    assert ("their failures: 'ship" in story.warnings) == is_reported
+
+
+GIVEN_UP = """
+@task
+def visa(folder, *, context):
+    write(folder, context, "visa")
+    time.sleep(600)
+
+@task
+def saga(folder):
+    with locked(folder):
+        glitch_once(folder).result()
+
+def once_running(call, folder):
+    while "visa" not in Path(folder, "ledger").read_text():
+        time.sleep(0.01)
+    return call
+"""
+
+
+@pytest.mark.parametrize("retries", [0, 1])
+@pytest.mark.parametrize(
+    ("first", "effects"),
+    [
+        ("saga(folder).result()", "lock glitch unlock"),
+        ("asyncio.run(asyncio.wait_for(once_running(visa(folder), folder), 0.5))", "visa"),
+        ("call = once_running(visa(folder), folder); call.cancel()", "visa"),
+    ],
+)
+def test_a_retry_does_not_repeat_a_call_that_the_caller_has_given_up(story, retries, first, effects):
+    body = f"with contextlib.suppress(Declined, TimeoutError): {first}\n"
+    body += "    act(folder, 'cash').result()\n    flaky(folder, 'ship').result()"
+    story.start(GIVEN_UP + CAUGHT.format(retries=retries, body=body))
+    if not retries:
+        story.finish()
+        plan = story.run.plan_retry()
+        assert bool(plan.doubts) == (effects == "visa")
+        story.run = plan.start()
+    assert (story.finish(), story.effects, story.warnings) == (State.COMPLETED, f"{effects} cash ship ship", "")
+
+
+def test_an_edited_caller_gives_a_call_that_has_timed_out_another_chance(story):
+    story.start("""
+        @task
+        def fit(folder):
+            while not Path(folder, "ledger").read_text():
+                time.sleep(0.01)
+            return "exact"
+
+        @task
+        async def root(folder, x):
+            try:
+                return await asyncio.wait_for(fit(folder), 0.05)
+            except TimeoutError:
+                x = await act(folder, "rough")
+            await decline(folder)
+    """)
+    story.finish()
+    assert "add --again fit" in story.run.plan_retry().doubts[0]
+    assert (story.retry("0.05", "1000"), story.run.result()) == (State.COMPLETED, "exact")
+
+
+@pytest.mark.parametrize("retries", [0, 1])
+def test_a_fresh_start_after_a_failed_cleanup_is_reported(story, retries):
+    story.start(MEASURE.format(retries=retries, options="", handler="except Declined: decline(folder).result(); raise"))
+    story.finish()
+    assert "a clean-up has failed: 'decline'" in story.warnings
+    if not retries:
+        assert "The clean-up of root has not finished" in story.run.plan_retry().doubts[0]
+
+
+def test_a_retry_repeats_a_called_workflow_that_has_cleaned_up(story):
+    Path("library.py").write_text(
+        HEADER + LEAVES + "@workflow\ndef measure(folder):\n"
+        "    try: return glitch_once(folder, after=act(folder, 'open'))\n    finally: act(folder, 'close')"
+    )
+    story.start("import library" + CAUGHT.format(retries=0, body="library.measure(folder).result()"))
+    story.finish()
+    story.retry()
+    assert story.effects == "open glitch close open glitch close"
+
+
+def test_a_retry_that_makes_no_new_call_says_so(story):
+    story.start(CAUGHT.format(retries=1, body="assert not act(folder, 'poll').result()"))
+    assert (story.finish(), story.effects) == (State.FAILED, "poll")
+    assert "kept the results of all its calls" in story.run.reason
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_calls_that_update_one_database_do_not_invalidate_each_other_in_a_retry(story, is_removed):
+    story.start("""
+        import sqlite3
+
+        @task
+        def pay(folder, number, *, context):
+            with contextlib.closing(sqlite3.connect(folder + "/shop.db")) as database:
+                database.execute(f"create table payment{number} (amount)")
+            write(folder, context, "pay")
+
+        @task
+        def root(folder, x):
+            for number in range(2):
+                pay(folder, number).result()
+            assert "broken" == "fixed"
+    """)
+    story.finish()
+    if is_removed:
+        (story.ledger.folder / "shop.db").unlink()
+    assert story.retry("broken", "fixed") is State.COMPLETED
+    assert story.effects.count("pay") == 2 + 2 * is_removed
+    assert ("shop.db is gone" in story.warnings) == is_removed
