@@ -144,6 +144,7 @@ class Topic(Enum):
     SKIPPED_CALL = "skipped_call"
     FAILED_CLEANUP = "failed_cleanup"
     EARLY_CLEANUP = "early_cleanup"
+    OWN_CLEANUP = "own_cleanup"
     REPEATED = "repeated"
     OVERRIDDEN = "overridden"
     TWICE = "twice"

@@ -173,6 +173,8 @@ def run_attempt(job, code, parent, folder):
     try:
         end = host.attempt(job)
     except BaseException as error:
+        if host.caller is not None:
+            host.caller.note_error(error)
         outcome = replace(failure_outcome(error, None), task=failed_call(error))
         end = AttemptEnd(State.FAILED, outcome, b"", None, error=pickle_for_caller(error))
     if host.caller is not None:

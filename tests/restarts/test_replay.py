@@ -278,3 +278,68 @@ def test_a_value_that_arrives_before_its_wait_is_cancelled_is_reported(story):
     story.mesh.work_until(lambda: "veto" not in open_tasks(story.run))
     story.finish(go=1)
     assert "whose value had arrived: 'veto'" in story.warnings
+
+
+POLLING = """
+import signal, backoff, tenacity
+from tenacity import Retrying, stop_after_attempt, stop_after_delay
+
+HOUR = Retrying(stop=stop_after_attempt(9) | stop_after_delay(3600))
+
+@task
+def poll():
+    return 1
+
+{decorator}
+def ask():
+    wait_for("ok").result()
+    return poll().result()
+
+def in_a_loop():
+    for attempt in HOUR:
+        with attempt:
+            ask()
+
+@task({options})
+def root(folder, x):
+    Path(folder, f"process-{{os.getpid()}}").touch()
+    {call}
+    wait_for("go").result()
+"""
+STUDY = "import optuna; optuna.create_study().optimize(lambda trial: ask(), n_trials=1, timeout={})"
+
+
+@pytest.mark.parametrize(
+    ("decorator", "call", "words"),
+    [
+        ("@tenacity.retry(stop=stop_after_delay(3600))", "ask()", "stop_after_delay"),
+        ("", "HOUR(ask)", "stop_after_delay"),
+        ("", "in_a_loop()", "stop_after_delay"),
+        ("@tenacity.retry(stop=stop_after_attempt(3))", "ask()", ""),
+        ("@backoff.on_exception(backoff.expo, OSError, max_time=3600)", "ask()", "backoff"),
+        ("@backoff.on_exception(backoff.expo, OSError, max_tries=3)", "ask()", ""),
+        ("", STUDY.format(3600), "optuna"),
+        ("", STUDY.format(None), ""),
+        ("", "signal.alarm(3600); ask(); signal.alarm(0)", "signal"),
+    ],
+)
+def test_a_deadline_that_a_library_keeps_is_reported(story, decorator, call, words):
+    story.start(POLLING.format(decorator=decorator, call=call, options=""))
+    story.restart_at("ok")
+    assert story.finish(ok=1, go=1) is State.COMPLETED
+    assert words in story.warnings
+    assert bool(story.warnings) == bool(words)
+
+
+def test_a_deadline_that_was_met_before_the_restart_is_not_reported(story):
+    story.start(POLLING.format(decorator="", call="HOUR(ask)", options=""))
+    story.run.send("ok", 1)
+    story.restart_at("go")
+    assert (story.finish(go=1), story.warnings) == (State.COMPLETED, "")
+
+
+def test_a_caller_keeps_its_process_during_the_deadline_of_a_library(story):
+    source = POLLING.format(decorator="", call="HOUR(sleep, 60)", options="suspend=True")
+    story.start(source)
+    assert (story.finish(go=1), story.warnings) == (State.COMPLETED, "")
+    assert len([*story.ledger.folder.glob("process-*")]) == 1

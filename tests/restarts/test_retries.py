@@ -306,3 +306,76 @@ def test_calls_that_update_one_database_do_not_invalidate_each_other_in_a_retry(
     assert story.retry("broken", "fixed") is State.COMPLETED
     assert story.effects.count("pay") == 2 + 2 * is_removed
     assert ("shop.db is gone" in story.warnings) == is_removed
+
+
+OWN_CLEANUP = """
+import logging
+
+def close(folder):
+    Path(folder, "shutter").write_text("closed")
+
+@contextlib.contextmanager
+def opened(folder):
+    act(folder, "open").result()
+    try:
+        yield
+    finally:
+        close(folder)
+
+def expose(folder):
+    glitch_once(folder).result()
+
+@task(retries={retries})
+def root(folder, x):
+    {body}
+"""
+OPEN = "act(folder, 'open').result()\n    "
+
+
+@pytest.mark.parametrize("retries", [0, 1])
+@pytest.mark.parametrize(
+    ("body", "is_reported"),
+    [
+        (OPEN + "try: expose(folder)\n    finally: close(folder)", True),
+        (OPEN + "try: expose(folder)\n    finally: close.position = 0", True),
+        (OPEN + "try: expose(folder)\n    except Declined:\n        close(folder)\n        raise", True),
+        (OPEN + "try: expose(folder)\n    except Declined:\n        close(folder)\n        raise OSError()", True),
+        ("with opened(folder): expose(folder)", True),
+        (OPEN + "with contextlib.ExitStack() as stack: stack.callback(close, folder); expose(folder)", True),
+        ("try: expose(folder)\n    finally: close(folder)", False),
+        (OPEN + "try: expose(folder)\n    finally: print(len(folder))", False),
+        (OPEN + "try: expose(folder)\n    except Declined:\n        logging.exception('')\n        raise", False),
+        (OPEN + "try: expose(folder)\n    except Declined as error: raise OSError(str(error))", False),
+        (OPEN + "try: expose(folder)\n    except OSError: close(folder)", False),
+        (OPEN + "with open(os.devnull): expose(folder)", False),
+        (OPEN + "expose(folder)\n    try: x = 1 / 2\n    finally: close(folder)", False),
+    ],
+)
+def test_a_cleanup_without_a_call_is_reported(story, retries, body, is_reported):
+    story.start(OWN_CLEANUP.format(retries=retries, body=body))
+    assert story.finish() is (State.COMPLETED if retries else State.FAILED)
+    assert ("has cleaned up in its own code" in story.warnings) == is_reported
+    assert story.effects.count("open") <= 1
+    if not retries:
+        assert any("in its own code" in doubt for doubt in story.run.plan_retry().doubts) == is_reported
+
+
+def test_a_cleanup_without_a_call_is_reported_after_a_cancellation(story):
+    story.start(OWN_CLEANUP.format(retries=0, body="with opened(folder): wait_for('never').result()"))
+    story.reach("never")
+    story.run.cancel()
+    assert story.finish() is State.CANCELLED
+    assert "has cleaned up in its own code" in story.warnings
+
+
+def test_a_retry_repeats_a_cancelled_call_that_no_call_has_overtaken_as_plain_python_does(story):
+    body = "with contextlib.suppress(TimeoutError): "
+    body += "asyncio.run(asyncio.wait_for(once_running(visa(folder), folder), 0.5))\n"
+    body += "    flaky(folder, 'cash').result()"
+    counting = GIVEN_UP.replace('"visa" not in Path(folder, "ledger").read_text()', "visas(folder) <= cashes(folder)")
+    counting += """
+def visas(folder): return Path(folder, "ledger").read_text().count(": visa")
+def cashes(folder): return Path(folder, "ledger").read_text().count(": cash")
+"""
+    story.start(counting + CAUGHT.format(retries=1, body=body))
+    assert (story.finish(), story.effects, story.warnings) == (State.COMPLETED, "visa cash visa cash", "")

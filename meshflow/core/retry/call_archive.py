@@ -25,7 +25,7 @@ from meshflow.protocol.noted_adapter import (
     read_noted,
 )
 from meshflow.protocol.outcome_adapter import with_outcome
-from meshflow.protocol.outcomes import Cause, Outcome
+from meshflow.protocol.outcomes import Cause, Note, Outcome, Topic
 from meshflow.protocol.records import Entry, Noted, State, TaskCalled
 from meshflow.protocol.structs import Struct, replace
 
@@ -48,6 +48,8 @@ class CallArchive:
         """By the paths of their callers, and their sites."""
         self.paths: dict[int, str] = {}
         """Of all tasks in the log."""
+        self.own_cleanups: dict[str, None] = {}
+        """The places at which callers have cleaned up without a call."""
         self._run, self._history, self._table = run, history, history.table
         self._logged: dict[int, _LoggedCall] = {}
         """The call of each called task and instance."""
@@ -91,6 +93,8 @@ class CallArchive:
                     self._waits[change.task] = change.wait
                 elif isinstance(change, ResourcesHeld) and change.hold.instruments:
                     self._with_instruments[change.task] = None
+                elif isinstance(change, Note) and change.topic is Topic.OWN_CLEANUP:
+                    self.own_cleanups[change.detail] = None
             for row in attempt_rows((entry,), self._logged):
                 if row.is_last:
                     self._add_result(row)

@@ -82,6 +82,10 @@ WORDINGS = {
         "a clean-up has not waited for calls of its block: ",
         "read their .result() in the `try` or `with` block, or if they do not need it, start them outside",
     ),
+    Topic.OWN_CLEANUP: Wording(
+        "a task has cleaned up in its own code, at ",
+        "a retry keeps its finished calls, so if the clean-up undoes one of them, move it into a called task",
+    ),
     Topic.BLOCKED_CLEANUP: Wording("a deadlock has kept these tasks from cleaning up: ", "do their work by hand"),
     Topic.EXCLUDED: Wording(
         "tasks have run although an Action has excluded them: ",

@@ -9,14 +9,16 @@ from itertools import dropwhile, groupby, islice, takewhile
 from types import CodeType
 
 from meshflow.interpreter import byte_code
+from meshflow.interpreter.loaded_modules import is_installed
 
 _CLOCKS = frozenset(("time", "time_ns", "monotonic", "monotonic_ns", "perf_counter", "perf_counter_ns"))
 _CLOCK_METHODS = frozenset(("now", "utcnow"))
-_TIME_LIMITS = frozenset(("stop_after_delay", "stop_before_delay"))
+CLOCK_NAMES = _CLOCKS | _CLOCK_METHODS
+TIME_LIMITS = frozenset(("stop_after_delay", "stop_before_delay"))
 """Of tenacity."""
 _ROUNDS = 3
 """A reading is followed through at least this many functions."""
-_LOGGERS = ("print", "debug", "info", "warning", "progress")
+LOGGERS = ("print", "debug", "info", "warning", "error", "exception", "progress")
 _EXITS = ("RETURN_", "RAISE_", "JUMP_FORWARD")
 _BRANCHES = ("POP_JUMP_", "JUMP_BACKWARD", "NOT_TAKEN")
 _ATTRIBUTES = ("LOAD_ATTR", "LOAD_METHOD")
@@ -25,15 +27,21 @@ _PREFIXES = ("PUSH_NULL", "PRECALL", "EXTENDED_ARG")
 
 def condition_on_elapsed_time(functions: Iterable[CodeType]) -> str:
     """The place of a comparison that depends on two readings of a clock; empty: there is none."""
-    codes = [code for function in functions for code in byte_code.nested(function)]
-    if all((_CLOCKS | _CLOCK_METHODS | _TIME_LIMITS).isdisjoint(code.co_names) for code in codes):
+    own = (function for function in functions if not is_installed(function.co_filename))  # Not decorators.
+    codes = [code for function in own for code in byte_code.nested(function)]
+    if all((CLOCK_NAMES | TIME_LIMITS).isdisjoint(code.co_names) for code in codes):
         return ""
     readings = _Readings()
     for code in codes * _ROUNDS:
         line = readings.follow(code)
         if line is not None:
-            return f"line {line} of {code.co_filename.rpartition('/')[2]}"
+            return place_in(code, line)
     return ""
+
+
+def place_in(code: CodeType, line: int) -> str:
+    """As a warning names it."""
+    return f"line {line} of {code.co_filename.rpartition('/')[2]}"
 
 
 class _Readings:
@@ -47,13 +55,13 @@ class _Readings:
         """Returns the line of a condition on elapsed time."""
         instructions = [each for each in dis.get_instructions(code) if each.opname not in _PREFIXES]
         of_variables: dict[str, set[object]] = {}
-        for line, group in groupby(instructions, _line_of):
+        for line, group in groupby(instructions, line_of):
             steps = [*group]
             readings: set[object] = set()
             for index, step in enumerate(steps):
                 names = step.argval if isinstance(step.argval, tuple) else (step.argval,)
                 known = self._of_attributes if step.opname in (*_ATTRIBUTES, "STORE_ATTR") else of_variables
-                if step.argval in _TIME_LIMITS:
+                if step.argval in TIME_LIMITS:
                     return line
                 if _reads_clock(steps, index):
                     readings.add(step.positions)
@@ -67,13 +75,14 @@ class _Readings:
                 elif step.opname == "RETURN_VALUE" and readings:
                     self._of_functions[code.co_name] = {*islice(readings, 2)}
                 elif step.opname == "COMPARE_OP" and len(readings) > 1:
-                    is_logged = any(each.argval in _LOGGERS for each in steps[:2])
+                    is_logged = any(each.argval in LOGGERS for each in steps[:2])
                     if not is_logged and not _only_logs(instructions, step):
                         return line
         return None
 
 
-def _line_of(step: dis.Instruction) -> int:
+def line_of(step: dis.Instruction) -> int:
+    """0: the instruction has no line."""
     return (step.positions.lineno or 0) if step.positions else 0
 
 
@@ -82,7 +91,7 @@ def _column_of(step: dis.Instruction) -> int:
 
 
 def _is_indented_below(step: dis.Instruction, start: dis.Instruction) -> bool:
-    return _line_of(step) >= _line_of(start) and _column_of(step) > _column_of(start)
+    return line_of(step) >= line_of(start) and _column_of(step) > _column_of(start)
 
 
 def _waits(step: dis.Instruction) -> bool:
@@ -93,9 +102,9 @@ def _only_logs(instructions: Sequence[dis.Instruction], comparison: dis.Instruct
     """Whether the lines that are indented below the comparison only log, or note the time."""
     later = dropwhile(lambda step: step.offset <= comparison.offset or step.opname.startswith(_BRANCHES), instructions)
     body = [*takewhile(lambda step: _is_indented_below(step, comparison), later)]
-    for _, group in groupby(body, _line_of):
+    for _, group in groupby(body, line_of):
         steps = [*group]
-        if not any(step.argval in _LOGGERS or _reads_clock(steps, index) for index, step in enumerate(steps)):
+        if not any(step.argval in LOGGERS or _reads_clock(steps, index) for index, step in enumerate(steps)):
             return False
     return bool(body) and not any(_waits(step) or step.opname.startswith(_EXITS) for step in body)
 

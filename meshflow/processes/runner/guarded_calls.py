@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-from meshflow.processes.runner.call_roles import enclosing_blocks, is_call_returned
+from meshflow.processes.runner.call_roles import enclosing_blocks, is_call_returned, is_entering_block
 
 
 class GuardedCall(NamedTuple):
@@ -19,10 +19,13 @@ class GuardedCalls:
 
     def __init__(self) -> None:
         self._by_frame: dict[object, dict[int, list[GuardedCall]]] = {}
+        self.has_entered_by_call = False
+        """Whether a context manager has made a call at the start of its block."""
 
     def add(self, key: str, task: str) -> None:
         """The task makes this call, which does not clean up."""
         self.take_left()
+        self.has_entered_by_call |= is_entering_block()
         for frame, blocks in enclosing_blocks():
             for block in blocks:
                 calls = self._by_frame.setdefault(frame, {}).setdefault(block, [])

@@ -1,6 +1,6 @@
 """The requests of a task that calls tasks to the owner of its run, and whether the task must end.
 
-Invariant: a terminated task sends requests only if its owner says that it is ending.
+Invariant: apart from warnings, a terminated task sends requests only if its owner says that it is ending.
 """
 
 import logging
@@ -145,7 +145,7 @@ class OwnerChannel:
         self._warnings.add(subject)
         _LOG.warning("%s", *sentences([note]))
         with suppress(RequestFailed):  # An owner of version 0.4.0 refuses.
-            self.ask(CallEnds, WarnOfReplay(note))
+            self._client.ask_owner(CALL, wire.encode(WarnOfReplay(note), is_sound=True))
 
     def refuse(self, refusal: CallsRefused) -> NoReturn:
         """End the task, even if its code catches the exception."""

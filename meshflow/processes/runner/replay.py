@@ -69,6 +69,7 @@ class Replay:
         self._actions: deque[PastAction] | None = None
         self._offset_s: float | None = None
         """From the monotonic clock to the recorded time that the replay has reached."""
+        self._moved_deadlines: set[str] = set()
 
     @property
     def has_diverged(self) -> bool:
@@ -277,6 +278,14 @@ class Replay:
         """The caller has a condition on elapsed time at this place. After a failure, a deadline should begin anew."""
         if not all(call.is_before_failure for call in self.calls.values()):
             self._tell(Topic.DIVERGED, "/clock", f"measures elapsed time in {place}, which has begun anew")
+
+    def note_deadline(self, keeper: str, key: str, *, has_ended: bool) -> None:
+        """The caller makes a call while a library keeps a deadline. It matters if the replay ends before it does."""
+        call = self.calls.get(key)
+        if call is not None and not call.is_before_failure:
+            self._moved_deadlines.add(keeper)
+        if keeper in self._moved_deadlines and not has_ended:
+            self.report_elapsed_time(keeper)
 
     def _report_missing(self, *, is_final: bool) -> None:
         first_by_name = {call.name: call for call in reversed(self._missing.values())}

@@ -407,6 +407,8 @@ class TaskRunner:
         """The outcome after any exception, also SystemExit and KeyboardInterrupt: a task must not end its process."""
         if os.getpid() != self._pid:
             raise exc
+        if host is not None and host.caller is not None:
+            host.caller.note_error(exc)
         if isinstance(exc, Terminated):
             if host is not None and host.caller is not None:
                 host.caller.await_cleanups()

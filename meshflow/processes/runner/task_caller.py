@@ -102,12 +102,18 @@ class TaskCaller:
         """The failed tasks whose errors were raised in this task."""
         self._cleanups: dict[str, None] = {}
         self._guarded = GuardedCalls()
+        self._with_effects: list[str] = []
+        """The keys of all calls but waits."""
+        self._has_undone = False
+        """Whether a call may have undone others."""
         self._awaited: dict[object, AwaitedCalls] = {}
         self._awaited_keys: set[str] = set()
         self._forwarded = ""
         self._describer = CallDescriber(task)
         self._task_code = code_of(task)
         self._deferred = DeferredCalls()
+        self._library_deadline = ""
+        """What has kept one around the latest call."""
         if job.directives.first_attempt:
             self._replay = self._read_record(attempt.defined_as)
 
@@ -134,7 +140,15 @@ class TaskCaller:
     @property
     def has_diverged(self) -> bool:
         """Whether another restart would probably repeat calls."""
-        return bool(self._timed_place) or (self._replay is not None and self._replay.has_diverged)
+        is_timed = bool(self._timed_place or self._library_deadline)
+        return is_timed or (self._replay is not None and self._replay.has_diverged)
+
+    def _check_library_deadline(self, key: str) -> None:
+        from meshflow.processes.runner.library_deadlines import library_deadline  # Most callers never restart.
+
+        self._library_deadline = library_deadline()
+        if self._library_deadline and self._replay is not None:
+            self._replay.note_deadline(self._library_deadline, key, has_ended=key in self._ends.by_key)
 
     def _now(self) -> float:
         """The time by the caller's clock (`loop_clock.py`)."""
@@ -253,6 +267,8 @@ class TaskCaller:
                 key = identity.key if self._replay is None else self._replay.valid_key(identity.key, self._ends.by_key)
                 self._ends.expect(call.dag.result_task, key, identity.site, is_harmless=role.may_undo or call.is_wait)
             end = self._ends.by_key.get(key)
+            if self._replay is not None or self._may_suspend:
+                self._check_library_deadline(key)
             if self._replay is not None and key in self._replay.calls:
                 self._replay.note_found(key, self._ends.by_key)
             if end is None:
@@ -260,6 +276,7 @@ class TaskCaller:
             else:
                 name = end.name
             self._track(key, call)
+            self._has_undone |= role.may_undo and not call.is_wait
             if role.has_handlers and not role.is_cleanup:
                 self._guarded.add(key, call.dag.result_task)
         return CallHandle(name, self, key, identity.site)
@@ -296,6 +313,8 @@ class TaskCaller:
             self._unseen_answers.add(key)
         if call.is_wait:
             self._unused_waits[key] = None
+        else:
+            self._with_effects.append(key)
 
     def cancel(self, key: str) -> None:
         """End a call early. Its failure, and the failures that follow from it, count as read."""
@@ -450,6 +469,18 @@ class TaskCaller:
             self._forwarded = self._completed(whole._key).key
             return None
         return map_leaves(returned, _result_if_handle) if handles else returned
+
+    def note_error(self, error: BaseException) -> None:
+        """This error has left the function of the task."""
+        ends = filter(None, map(self._ends.by_key.get, self._with_effects))
+        if self._has_undone or all(end.failure is not None for end in ends):
+            return
+        with _unobserved():
+            from meshflow.processes.runner.own_cleanup import own_cleanup  # Few callers fail.
+
+            place = own_cleanup(error, has_entered_by_call=self._guarded.has_entered_by_call)
+        if place:
+            self._owner.warn(Note(Topic.OWN_CLEANUP, place, place))
 
     def await_cleanups(self, *, has_completed: bool = False) -> None:
         """Clean-up calls end before their caller: they may need its instrument, and a retry must follow them."""

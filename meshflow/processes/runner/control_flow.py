@@ -1,0 +1,122 @@
+"""The control flow of a function, with its `try` and `with` blocks, as its byte code has it."""
+
+import dis
+from bisect import bisect_right
+from collections.abc import Iterator
+from itertools import pairwise
+from types import CodeType
+from typing import Any
+
+_CALLS = ("CALL", "CALL_KW", "CALL_FUNCTION_EX", "SEND")
+_RAISES = ("RAISE_VARARGS", "RERAISE")
+_RETURNS = ("RETURN_VALUE", "RETURN_CONST")
+_JUMPS = ("JUMP_FORWARD", "JUMP_BACKWARD", "JUMP_BACKWARD_NO_INTERRUPT")
+_STATEMENT_ENDS = ("POP_", "STORE_", "JUMP_", "RAISE_", "YIELD_", "GET_")
+_AWAITS = ("GET_AWAITABLE", "SEND", "YIELD_VALUE", "RESUME", "JUMP_BACKWARD_NO_INTERRUPT", "CLEANUP_THROW", "END_SEND")
+
+
+class ControlFlow:
+    """The control flow of a function. Instructions are known by their indices."""
+
+    def __init__(self, code: CodeType) -> None:
+        byte_code: Any = dis.Bytecode(code)
+        self.steps: list[dis.Instruction] = [*byte_code]
+        self._table = byte_code.exception_entries
+
+    def index_at(self, offset: int) -> int:
+        """The instruction at this offset. Prefixes belong to the instruction after them."""
+        index = bisect_right(self.steps, offset, key=lambda step: step.offset) - 1
+        while self.steps[index].opname in ("EXTENDED_ARG", "PRECALL"):
+            index += 1
+        return index
+
+    def handler_of(self, index: int) -> int | None:
+        """Where an exception of the instruction goes; None: it leaves the function."""
+        offset = self.steps[index].offset
+        return next((self.index_at(entry.target) for entry in self._table if entry.start <= offset < entry.end), None)
+
+    def with_handlers(self, index: int) -> list[int]:
+        """The instruction, and the handlers around it from the innermost one."""
+        chain = [index]
+        handler = self.handler_of(index)
+        while handler is not None and handler not in chain:
+            chain.append(handler)
+            handler = self.handler_of(handler)
+        return chain
+
+    def blocks(self, index: int) -> tuple[int, ...]:
+        """One number for each block around the instruction that has `with` or `finally`."""
+        return tuple(filter(self._runs_always, self.with_handlers(index)[1:]))
+
+    def _runs_always(self, handler: int) -> bool:
+        if self.steps[handler].opname != "PUSH_EXC_INFO":
+            return False
+        for step in self.steps[handler + 1 :]:
+            if step.opname in ("CHECK_EXC_MATCH", "CHECK_EG_MATCH", "POP_TOP"):
+                return False
+            if step.opname in (*_CALLS, "WITH_EXCEPT_START"):
+                break
+        return True
+
+    def is_returned(self, index: int) -> bool:
+        """Whether the value is still on the stack at the end of its block."""
+        for later in range(index + 1, len(self.steps)):
+            if self.steps[later].opname.startswith(_STATEMENT_ENDS):
+                break
+            if self.handler_of(later) != self.handler_of(index):
+                return True
+        return False
+
+    def running_handlers(self, index: int) -> tuple[int, ...]:
+        """One number for each `except` or `finally` clause around the instruction that is handling an exception. Python
+        guards each with code that restores the previous exception."""
+        chain = self.with_handlers(index)
+        guards = [each for inner, each in pairwise(chain) if self.steps[inner].opname != "PUSH_EXC_INFO"]
+        return tuple([each for each in guards if self.steps[each].opname == "COPY"])
+
+    def is_in_finally(self, index: int) -> bool:
+        """Python compiles a `finally` clause once for exceptions, and once for each other way out."""
+        positions = self.steps[index].positions
+        copies = [at for at, step in enumerate(self.steps) if step.positions == positions and step.opname in _CALLS]
+        return len({*map(self.running_handlers, copies)}) > 1
+
+    def is_discarded(self, index: int) -> bool:
+        """Whether only `.result()` or `await` follows in the statement."""
+        for step in self.steps[index + 1 :]:
+            is_result = step.opname in ("LOAD_METHOD", "LOAD_ATTR") or (step.opname.endswith("CALL") and not step.arg)
+            is_await = step.opname in _AWAITS or (step.opname == "LOAD_CONST" and step.argval is None)
+            if not (is_result or is_await or step.opname == "EXTENDED_ARG"):
+                return step.opname == "POP_TOP"
+        return False
+
+    def always_raises(self, start: int, *, is_uncaught: bool) -> bool:
+        """Whether every path from here raises. A `while` loop might go on for ever."""
+        steps = (self.steps[index] for index in self.reachable(start, follows_exceptions=is_uncaught))
+        return not any(step.opname in _RETURNS or self._repeats_while(step) for step in steps)
+
+    def reachable(self, start: int, *, follows_exceptions: bool) -> Iterator[int]:
+        """This instruction, and those that may run after it."""
+        reached = {start}
+        worklist = [start]
+        for index in worklist:
+            yield index
+            new = {*self._successors(index, follows_exceptions=follows_exceptions)} - reached
+            reached |= new
+            worklist += new
+
+    def _repeats_while(self, step: dis.Instruction) -> bool:
+        if "JUMP_BACKWARD" not in step.opname or step.opname in _AWAITS:
+            return False
+        return self.steps[self.index_at(step.argval)].opname != "FOR_ITER"
+
+    def _successors(self, index: int, *, follows_exceptions: bool) -> Iterator[int]:
+        step = self.steps[index]
+        if step.opname in _RAISES:
+            handler = self.handler_of(index)
+            if follows_exceptions and handler is not None:
+                yield handler
+            return
+        if step.opcode in dis.hasjrel:
+            yield self.index_at(step.argval)
+        if step.opname not in (*_JUMPS, *_RETURNS):
+            yield index + 1
