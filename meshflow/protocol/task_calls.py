@@ -49,7 +49,7 @@ class CallStarted(Struct, tag=192):
     name: str
     """The name of the task with the result; empty: the run is stopping, and has not started the call."""
     has_ended: bool = False
-    """Whether an earlier attempt has made the call, and the call has ended."""
+    """Whether an earlier attempt has made the call, and the call has ended. Only version 0.4.0 reads this."""
     is_ending: bool = False
     """Whether the caller must clean up and end."""
 
@@ -62,6 +62,8 @@ class ReadEnds(Struct, tag=193):
     """The caller can only go on when one of these calls has ended. Empty: this is unknown."""
     is_blocked: bool = False
     """Whether the caller has been asked, and will do nothing until a call ends."""
+    has_caught_up: bool = False
+    """Whether a restarted caller has just made the last of its past calls. It may now work for long without a call."""
 
 
 class ReadValues(Struct, tag=194):

@@ -80,10 +80,10 @@ from meshflow.store.sqlite_removals import SqliteRemovals
 from meshflow.store.value_files import RESERVED_BYTES, ValueFiles
 from meshflow.store.values import Refusal, check_blob
 
-# The record as it was created, encoded, followed by the values that are used in searches or change later.
 _RELEASED_PAGES = 32 * 1024
 """The pages that the end of a run gives back to the disk: 128 MiB. Further ones are reused, or wait for a sweep."""
 
+# The record as it was created, encoded, followed by the values that are used in searches or change later.
 _COLUMNS = ("run", "parent", "workflow", "created_at", "start_at", "created", *PROGRESS)
 _INSERT_RUN = (
     f"INSERT INTO runs ({', '.join(_COLUMNS)}) VALUES ({', '.join('?' * len(_COLUMNS))}) ON CONFLICT DO NOTHING"

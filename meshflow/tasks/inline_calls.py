@@ -6,12 +6,13 @@ from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
+from contextvars import ContextVar, copy_context
 from functools import partial
 from itertools import count
 from types import CodeType, FrameType
 from typing import Any
 
-from meshflow.errors import NoValueSent, UsageError
+from meshflow.errors import NoValueSent, TaskFailed, UsageError
 from meshflow.models import calling
 from meshflow.models.retry_filter import allows_retry, read_filter
 from meshflow.models.sent_values import pack_value, unpack_value
@@ -26,6 +27,9 @@ from meshflow.tasks.signatures import injected_names
 _NEEDS_MESH = "needs a mesh; test it with the pytest fixture `mesh`"
 
 _numbers = count()
+
+_unread: ContextVar[dict["_FinishedCall", None]] = ContextVar("unread")
+"""The failed calls of the running task whose handles were neither read nor cancelled."""
 
 
 @contextmanager
@@ -52,26 +56,35 @@ def inline(answers: Mapping[str, Sequence[object]] | None = None) -> Iterator[No
 class _FinishedCall:
     """What a `CallHandle` asks. The keys are the numbers of the calls in the order of their ends."""
 
-    def __init__(self, run: Callable[[], Any]) -> None:
+    def __init__(self, name: str, run: Callable[[], Any]) -> None:
+        self._name = name
         self._future: Future[Any] = Future()
+        self._unread = _unread.get({})
         try:
             self._future.set_result(run())
         except UsageError:
             raise
         except Exception as error:
             self._future.set_exception(error)
+            self._unread[self] = None
+
+    def raise_unread(self) -> None:
+        error = self._future.exception()
+        raise TaskFailed(f"task {self._name!r} has failed, and its caller has not read its .result()") from error
 
     def result(self, key: str) -> Any:
+        self._unread.pop(self, None)
         return self._future.result()
 
     def first(self, keys: Sequence[str]) -> str:
         return min(keys, key=int)
 
     async def ended(self, key: str) -> None:
+        self._unread.pop(self, None)
         await asyncio.sleep(0)
 
     def cancel(self, key: str) -> None:
-        """The call has ended already."""
+        self._unread.pop(self, None)
 
 
 class InlineCaller:
@@ -124,7 +137,7 @@ class InlineCaller:
 
 
 def _handle(name: str, run: Callable[[], Any]) -> CallHandle[Any]:
-    return CallHandle(name, _FinishedCall(run), str(next(_numbers)), "")
+    return CallHandle(name, _FinishedCall(name, run), str(next(_numbers)), "")
 
 
 def _resolved(value: Any) -> Any:
@@ -151,8 +164,16 @@ def _run_task(task: TaskFunction[Any], arguments: Sequence[Any], keywords: dict[
 
 
 def _attempt(function: Callable[..., Any], arguments: Sequence[Any], keywords: Mapping[str, Any]) -> Any:
-    value = function(*arguments, **keywords)
-    if inspect.iscoroutine(value):
-        with ThreadPoolExecutor(1) as thread:  # This thread may have a running loop.
-            value = thread.submit(asyncio.run, value).result()
-    return _resolved(value)
+    unread: dict[_FinishedCall, None] = {}
+    token = _unread.set(unread)
+    try:
+        value = function(*arguments, **keywords)
+        if inspect.iscoroutine(value):
+            with ThreadPoolExecutor(1) as thread:  # This thread may have a running loop.
+                value = thread.submit(copy_context().run, asyncio.run, value).result()
+    finally:
+        _unread.reset(token)
+    result = _resolved(value)
+    for call in unread:
+        call.raise_unread()
+    return result

@@ -4,6 +4,7 @@ import dis
 import inspect
 import logging
 import sys
+import threading
 import time
 from collections.abc import Coroutine, Generator
 from functools import lru_cache
@@ -50,7 +51,10 @@ def sleep(seconds: Duration, *, after: object = None, queue: str = "task") -> An
                 f"sleep({seconds!r}, after=EARLIER)` and `LATER(..., after=pause)`, or sleep inside a task"
             )
         return _add_sleep(length_s, "", after, queue)
-    pause = Sleep(length_s, _place_of(frame), after, queue)
+    place = _place_of(frame)
+    if threading.current_thread() is not threading.main_thread():  # After a restart, threads come in another order.
+        place += f" {length_s}"
+    pause = Sleep(length_s, place, after, queue)
     if is_discarded and frame.f_code.co_flags & (inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR):
         _LOG.warning("sleep() in %s blocks all coroutines; write `await meshflow.sleep(...)`", frame.f_code.co_name)
     if is_discarded or not _is_in_event_loop():

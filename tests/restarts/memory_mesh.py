@@ -230,6 +230,10 @@ class MemoryMesh(OfflineMesh):
 
     # --- work ---
 
+    @property
+    def has_attempts(self):
+        return bool(self._busy)
+
     def has_ended(self, run):
         return self.perform([LoadRun(run.id)])[0].state.is_final
 

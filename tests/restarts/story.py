@@ -15,7 +15,7 @@ class Story:
         self.mesh = mesh
         self._client = client
         mesh.start("workflow", "dag")
-        self._worker = mesh.start("task")
+        self.worker = mesh.start("task")
 
     def start(self, source):
         imports = "import shutil, time\nfrom pathlib import Path\n"
@@ -27,8 +27,8 @@ class Story:
 
     def restart_at(self, task):
         self.reach(task)
-        self.mesh.kill(self._worker)
-        self._worker = self.mesh.start("task")
+        self.mesh.kill(self.worker)
+        self.worker = self.mesh.start("task")
 
     def finish(self, **values):
         for name, value in values.items():

@@ -2,6 +2,8 @@
 
 import pytest
 
+from meshflow.core.limits.instruments import Instruments
+from meshflow.core.worker.bookings import Capacity
 from meshflow.protocol.records import State
 
 
@@ -229,3 +231,66 @@ def test_a_paused_run_cleans_up_when_it_is_ended(story, end):
     getattr(story.run, end)()
     story.finish()
     assert story.effects == "close"
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "with locked(folder): call = expose(folder); decline(folder).result()",
+        "with contextlib.suppress(Declined):\n        try: call = expose(folder); decline(folder).result()\n"
+        "        finally: act(folder, 'unlock').result()",
+    ],
+)
+def test_a_cleanup_after_an_exception_that_may_be_caught_reports_the_open_calls_of_its_block(story, body):
+    story.start(OVERTAKING.format(body=body))
+    story.finish()
+    assert "calls of its block: 'expose'" in story.warnings
+
+
+BUSY = """
+@task(suspend=True)
+def root(folder, x):
+    act(folder, "open").result()
+    try:
+        wait_for("go").result()
+        Path(folder, "busy").touch()
+        time.sleep(600)
+    finally:
+        act(folder, "close").result()
+"""
+
+
+@pytest.mark.parametrize("interruption", ["none", "kill", "suspension"])
+def test_a_caller_that_works_after_its_replay_can_be_cancelled(story, interruption):
+    busy = story.ledger.folder / "busy"
+    story.start(BUSY)
+    story.reach("go")
+    if interruption == "suspension":
+        story.mesh.work_until(lambda: not story.mesh.has_attempts)
+    story.run.send("go", 1)
+    story.mesh.work_until(busy.exists)
+    if interruption == "kill":
+        busy.unlink()
+        story.restart_at("root")
+        story.mesh.work_until(busy.exists)
+    story.run.cancel()
+    assert (story.finish(), story.effects, story.warnings) == (State.CANCELLED, "open close", "")
+
+
+@pytest.mark.parametrize("end", ["stop", "cancel"])
+def test_the_callees_of_a_holder_without_try_clean_up(story, end):
+    story.mesh.equip(story.worker, Capacity(offers=(("shutter", 1),)), Instruments())
+    story.start("""
+        @task
+        def point(folder):
+            with locked(folder):
+                wait_for("never").result()
+
+        @task(needs={"shutter": 1})
+        def root(folder, x):
+            point(folder).result()
+    """)
+    story.reach("never")
+    getattr(story.run, end)()
+    story.finish()
+    assert (story.effects, story.warnings) == ("lock unlock", "")

@@ -1,10 +1,16 @@
 """What a restarted caller keeps, repeats, refuses and says."""
 
+from functools import partial
+
 import pytest
 
 from meshflow.cli.commands.status import show_run
+from meshflow.core.node_settings import NodeSettings
+from meshflow.core.owner.owner_settings import OwnerSettings
 from meshflow.protocol.records import State
+from tests.restarts import memory_mesh
 from tests.restarts.programs import open_tasks
+from tests.restarts.story import Story
 
 ORDER = """
 @task({options})
@@ -343,3 +349,49 @@ def test_a_caller_keeps_its_process_during_the_deadline_of_a_library(story):
     story.start(source)
     assert (story.finish(go=1), story.warnings) == (State.COMPLETED, "")
     assert len([*story.ledger.folder.glob("process-*")]) == 1
+
+
+SLEEPERS = """
+import threading
+
+@task
+def root(folder, x):
+    def work(effect, seconds):
+        started.release()
+        sleep(seconds)
+        act(folder, effect).result()
+
+    plans = [("remind", 1), ("delete", 1e9)]
+    started = threading.Semaphore(0)
+    is_again = bool(Path(folder, "ledger").read_text())
+    for plan in plans[::-1] if is_again else plans:
+        threading.Thread(target=work, args=plan, daemon=True).start()
+        started.acquire()
+        time.sleep(0.2)
+    if is_again:
+        act(folder, "go on").result()
+    wait_for("go").result()
+"""
+
+
+def test_threads_do_not_swap_sleeps_of_different_lengths(story):
+    story.start(SLEEPERS)
+    story.mesh.work_until(lambda: {"sleep_2", "go"} <= open_tasks(story.run) and story.effects == "remind")
+    story.restart_at("go")
+    story.mesh.work_until(lambda: "go on" in story.effects)
+    assert story.effects == "remind go on"
+
+
+def test_a_shallow_call_works_after_a_refused_recursion(client, mesh, tmp_path, monkeypatch):
+    monkeypatch.setattr(memory_mesh, "NodeSettings", partial(NodeSettings, owner=OwnerSettings(max_call_depth=4)))
+    story = Story(mesh, client, tmp_path / "effects")
+    story.start("""
+        @task
+        def root(folder, x):
+            if x == 0:
+                with contextlib.suppress(Exception):
+                    root(folder, 1000).result()
+                return root(folder, 2).result()
+            return "bottom" if x == 1 else root(folder, x - 1).result()
+    """)
+    assert (story.finish(), story.run.result()) == (State.COMPLETED, "bottom")

@@ -379,3 +379,25 @@ def cashes(folder): return Path(folder, "ledger").read_text().count(": cash")
 """
     story.start(counting + CAUGHT.format(retries=1, body=body))
     assert (story.finish(), story.effects, story.warnings) == (State.COMPLETED, "visa cash visa cash", "")
+
+
+def test_a_fresh_start_follows_a_cleanup_that_sleeps(story):
+    story.start("""
+        @task
+        def monitor(folder):
+            try:
+                wait_for("never").result()
+            finally:
+                sleep(1)
+                act(folder, "off").result()
+
+        @task(retries=1)
+        def root(folder, x):
+            call = monitor(folder)
+            sleep(5)
+            with locked(folder):
+                pass
+            glitch_once(folder).result()
+            call.cancel()
+    """)
+    assert (story.finish(), story.effects) == (State.COMPLETED, "lock unlock glitch off lock unlock glitch off")

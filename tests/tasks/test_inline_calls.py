@@ -1,12 +1,13 @@
 """A task that calls tasks runs in a unit test, without a mesh."""
 
 import asyncio
+import contextlib
 
 import pytest
 
 import meshflow
 from meshflow import task, wait, wait_for, workflow
-from meshflow.errors import UsageError
+from meshflow.errors import TaskFailed, UsageError
 from tests.restarts.programs import HEADER, Behaviour, Ledger, in_plain_python, program
 
 
@@ -86,3 +87,21 @@ def test_retries_count():
 
     with meshflow.inline(), pytest.raises(KeyError):
         flaky().result()
+
+
+@pytest.mark.parametrize("use", [None, "cancel", "result"])
+def test_a_failure_that_its_caller_has_not_read_fails_it_as_on_a_mesh(use):
+    @task
+    def fail():
+        raise ValueError("declined")
+
+    @task
+    def caller():
+        call = fail()
+        if use:
+            with contextlib.suppress(ValueError):
+                getattr(call, use)()
+        return 1
+
+    with meshflow.inline(), contextlib.nullcontext() if use else pytest.raises(TaskFailed, match="'fail' has failed"):
+        assert caller().result() == 1

@@ -93,8 +93,9 @@ class CallAdmission:
 
     def _is_too_deep(self, task: int, own: Sequence[TaskSpec]) -> bool:
         """Once a recursion has reached the limit, its other branches are refused too. They would multiply faster than
-        the error travels up."""
+        the error travels up. Its outermost task may begin another one."""
         calls = self._fold.calls
+        self._endless.pop(task, None)
         if calls.depth_of(task) < self._settings.max_call_depth:
             callers = self._with_callers(task) if self._endless else ()
             return any(each.name in self._endless.get(above, ()) for above in callers for each in own)

@@ -93,7 +93,8 @@ class CallHandler:
             caller = self._fold.calls.callers.get(task) or Caller()
             if caller.restarts and signal.action != AWAIT_CALLS and request == ReadEnds(0):
                 self._warn_of_old_node(sender)
-            if caller.restarts and (signal.action == AWAIT_CALLS or isinstance(request, StartCall)):
+            is_live = isinstance(request, StartCall) or (isinstance(request, ReadEnds) and request.has_caught_up)
+            if caller.restarts and (signal.action == AWAIT_CALLS or is_live):
                 self.endings.caught_up[task] = self._fold.attempts[task]
             if signal.action == AWAIT_CALLS and isinstance(request, ReadEnds) and request.start >= len(caller.ended):
                 self.waiters[task] = _Waiter(sender, signal.key, request.start, request.awaited, request.is_blocked)

@@ -156,13 +156,15 @@ class ValueWaits:
         return task not in self._order.assigned and self._take_turn(task)
 
     def _take_turn(self, task: int) -> bool:
-        """Whether the wait may end now. An orphaned wait is put aside, unless it cleans up after an ended caller."""
+        """Whether the wait may end now. An orphaned wait is put aside, unless no attempt will find it: its call is
+        void, or cleans up after an ended caller."""
         if not self._is_waiting(task):
             return False
         calls, above = self._fold.calls, task
         while (call := calls.of_task.get(above)) is not None:
             above = call.caller
-            if calls.is_orphaned(call) and not (call.is_cleanup and self._fold.states[above].is_final):
+            is_left = call.is_void or (call.is_cleanup and self._fold.states[above].is_final)
+            if calls.is_orphaned(call) and not is_left:
                 self._orphans[task] = None
                 return False
         return True

@@ -199,14 +199,15 @@ class TaskCalls:
         self.cleanups: dict[int, None] = {}
         """The open called tasks that a stop does not halt."""
         self.with_handlers: dict[int, None] = {}
-        """The open callers that may want to clean up. They start again even in a stopping or cancelled run."""
+        """The open callers that may want to clean up, or whose callees may need their resources for that. They start
+        again even in a stopping or cancelled run."""
         self._is_stopping = False
         self.changed: dict[int, None] = {}
         """The callers that have ended an attempt, or have a newly ended call. The owner empties this."""
         self.records: dict[int, tuple[float, bytes, tuple[str, ...]]] = {}
         """For each ended called task with dependencies: the time of its end, its record, and its temporary outputs."""
         self.revision = 0
-        """Grows when an orphaned call is found, and when a caller ends or comes back."""
+        """Grows when an orphaned call is found or void, and when a caller ends or comes back."""
         self.renewed: dict[int, None] = {}
         """The roots below which a task has made a result, instead of keeping one from before a retry."""
         self._replayed: dict[int, None] = {}
@@ -261,7 +262,7 @@ class TaskCalls:
     def _attach(self, call: Call) -> None:
         """The running attempt at its caller has made or found the call."""
         call.restarts = self.callers[call.caller].restarts
-        if call.facts is not None and call.facts.has_handlers:
+        if call.facts is not None and (call.facts.has_handlers or call.lent):
             self.with_handlers[call.caller] = None
 
     def _calls_above(self, task: int) -> Iterator[Call]:
@@ -445,4 +446,5 @@ class TaskCalls:
         caller.made.clear()
         caller.by_key.clear()
         caller.superseded_keys.clear()
+        self.revision += 1
         self.changed[task] = None

@@ -28,6 +28,8 @@ if TYPE_CHECKING:
 _INBOX_S = 1.0
 """The time that the owner gets to give saved values to the waits that were found again."""
 
+_SAME_START_S = 1.0
+
 
 class Replay:
     """For the task named `caller`, whose calls so far `read_calls` returns in their order."""
@@ -178,11 +180,13 @@ class Replay:
         if call is not None and not call.is_repeatable:
             del self._unrepeatable[call.name][key]
 
-    def note_found(self, key: str, ends: Mapping[str, CallEnd]) -> None:
+    def note_found(self, key: str, ends: Mapping[str, CallEnd], *, is_sleep: bool) -> None:
         """The caller has made a past call again."""
         call = self.calls[key]
         has_ended = key in ends
         self._check_order(call, ends)
+        if is_sleep and threading.current_thread() is not threading.main_thread():
+            self._check_sleep(call)
         self._tick_off(key)
         self._latest_turn = max(self._latest_turn, call.made_turn)
         if not has_ended:
@@ -211,6 +215,12 @@ class Replay:
             self._tell(
                 Topic.DIVERGED, "/threads", f"has threads that may swap the results of equal calls of {call.name!r}"
             )
+
+    def _check_sleep(self, call: PastCall) -> None:
+        """Threads may swap equal sleeps, which matters if their deadlines differ."""
+        first = self.calls.get(f"{call.key.partition('.')[0]}.1")
+        if first and first.facts and call.facts and abs(first.facts.at - call.facts.at) > _SAME_START_S:
+            self._tell(Topic.DIVERGED, "/threads", "has threads that may swap the deadlines of equal sleeps")
 
     def note_use(self, key: str) -> None:
         """The caller makes or awaits a call. If it is a past one, the running event loop needs a clock."""

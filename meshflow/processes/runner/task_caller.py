@@ -83,6 +83,7 @@ class TaskCaller:
         self._scope = Scope(load_defaults(attempt.call_defaults), self._settings.project, job.queue)
         self._replay: Replay | None = None
         """None: no earlier attempt has made calls."""
+        self._has_caught_up = False
         self._ends = EndedCalls(
             self._read_ends,
             lambda key: client.ask(GetBlob(workflow_of(job.attempt.run), key)),
@@ -228,7 +229,7 @@ class TaskCaller:
         is_failing = role.is_failing and not call.arguments and not self._owner.is_stopped  # A stop lets tasks finish.
         if role.is_cleanup and (is_failing or self._owner.is_ending):
             self._cancel_open_calls()
-        elif role.is_cleanup and not role.is_in_handler and not call.arguments:
+        elif role.is_cleanup and not call.arguments:
             self._follow_guarded_calls()
         data = run_data.RunData()
         with self._lock, _unobserved(), run_data.collected(data):
@@ -270,7 +271,7 @@ class TaskCaller:
             if self._replay is not None or self._may_suspend:
                 self._check_library_deadline(key)
             if self._replay is not None and key in self._replay.calls:
-                self._replay.note_found(key, self._ends.by_key)
+                self._note_found(self._replay, key, is_sleep=call.is_sleep)
             if end is None:
                 name = self._start_checked(call, replace(pack(), key=key), data, is_repeated=key != identity.key)
             else:
@@ -280,6 +281,12 @@ class TaskCaller:
             if role.has_handlers and not role.is_cleanup:
                 self._guarded.add(key, call.dag.result_task)
         return CallHandle(name, self, key, identity.site)
+
+    def _note_found(self, replay: "Replay", key: str, *, is_sleep: bool) -> None:
+        replay.note_found(key, self._ends.by_key, is_sleep=is_sleep)
+        if not replay.is_behind and not self._has_caught_up:
+            self._has_caught_up = True
+            self._owner.ask(CallEnds, ReadEnds(self._ends.count, has_caught_up=True))
 
     def _start_checked(self, call: WiredCall, request: StartCall, data: run_data.RunData, *, is_repeated: bool) -> str:
         """Start a call, or attach to an open one. Returns its name."""
