@@ -8,7 +8,7 @@ import ast
 import dis
 import sys
 from collections.abc import Iterable, Iterator, Mapping
-from functools import lru_cache, partial
+from functools import cached_property, lru_cache, partial
 from itertools import pairwise
 from types import CodeType, FunctionType, MethodType
 from typing import Any
@@ -86,6 +86,10 @@ def _parts_of(value: Any) -> Iterable[object]:
         return value.func, value.args, value.keywords
     if kind in (MethodType, classmethod, staticmethod):
         return (value.__func__,)
+    if kind is property:
+        return value.fget, value.fset
+    if kind is cached_property:
+        return (value.func,)
     if issubclass(kind, type):
         return [*vars(value).values(), *value.__bases__] if user_code.may_define(value) else ()
     if _examples_of(value) is not None:

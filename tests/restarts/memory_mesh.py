@@ -152,6 +152,10 @@ class MemoryMesh(OfflineMesh):
         while self._idle or self._busy:
             (self._idle or self._busy).pop().close()
 
+    def close_idle(self):
+        while self._idle:
+            self._idle.pop().close()
+
     def reset(self):
         """Begin without nodes. Idle processes stay."""
         while self._busy:

@@ -176,6 +176,12 @@ def test_a_failed_cleanup_is_reported(story, end):
 
 
 OVERTAKING = """
+@contextlib.contextmanager
+def own_lock(folder):
+    yield
+    with open(folder + "/ledger", "a") as file:
+        file.write("root: unlock\\n")
+
 @task
 def expose(folder):
     sleep(5)
@@ -192,6 +198,8 @@ def root(folder, x):
     [
         ("with locked(folder): return expose(folder)", "lock expose unlock", False),
         ("try: return x, expose(folder)\n    finally: act(folder, 'close')", "expose close", False),
+        ("with locked(folder): return expose(folder) if not x else 0", "lock expose unlock", False),
+        ("with own_lock(folder): return x, expose(folder)", "expose unlock", False),
         ("with locked(folder): expose(folder)", "lock unlock expose", True),
         ("with locked(folder): x = expose(folder); return x", "lock unlock expose", True),
         ("x = expose(folder)\n    with locked(folder): return x", "lock unlock expose", False),

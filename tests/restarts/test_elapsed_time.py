@@ -33,6 +33,9 @@ from meshflow.processes.runner.elapsed_time import condition_on_elapsed_time
         (["def clock(): return datetime.now()", "end = clock() + DAY", "while clock() < end: poll()"], 4),
         (["def left(b): return b.end - time()", "def begin(b): b.end = time() + 5", "while left(x) > 0: poll()"], 4),
         (["for attempt in Retrying(stop=stop_after_delay(5)): poll()"], 2),
+        (["end = time() + 5", "is_over = lambda: time() > end", "while not is_over(): poll()"], 3),
+        (["now = lambda: time()", "end = now() + 5", "while now() < end: poll()"], 4),
+        (["end = np.datetime64('now') + DAY", "while np.datetime64('now') < end: poll()"], 3),
         (["first = x.time", "return x.time > first"], None),
     ],
 )

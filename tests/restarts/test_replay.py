@@ -98,6 +98,15 @@ def test_a_called_approval_holds_only_for_the_same_draft(story, is_new_draft):
 
 RESTARTED = """
 from concurrent.futures import ThreadPoolExecutor
+from threading import Timer
+
+class Deadline:
+    def __init__(self):
+        self.end = time.time() + 1e6
+
+    @property
+    def has_passed(self):
+        return time.time() > self.end
 
 @task
 def now():
@@ -109,6 +118,7 @@ def root(folder, x):
     act(folder, "begin").result()
     {body}
     wait_for("ok", about=x).result()
+    act(folder, "end").result()
 """
 
 
@@ -119,6 +129,8 @@ def root(folder, x):
         ("for _ in range(1 + is_again): act(folder, 'poll').result()", "has called 'act' where it had called 'ok'"),
         ("x = int(is_again)", "has called 'ok' with about=1 instead of 0"),
         ("end = time.time() + 1e6\n    assert time.time() < end", "measures elapsed time in line"),
+        ("assert not Deadline().has_passed", "measures elapsed time in line"),
+        ("timer = Timer(1e6, print); timer.daemon = True; timer.start()", "threading.Timer"),
         ("end = now().result() + 1e6\n    assert now().result() < end", ""),
         ("with ThreadPoolExecutor(2) as pool: pool.map(lambda _: now().result(), 'ab')", "equal calls of 'now'"),
         ("with ThreadPoolExecutor(2) as pool: pool.map(lambda each: act(folder, each).result(), 'aab')", ""),
@@ -153,6 +165,11 @@ def save(path, text):
     Path(path).write_text(text)
 
 @task
+def append(path):
+    with open(path, "a") as file:
+        file.write("row")
+
+@task
 def root(folder, x):
     {body}
     wait_for("ok").result()
@@ -166,6 +183,8 @@ def root(folder, x):
         ("for n in '23': charge(folder).result(); save(folder + '/price', n).result()", ""),
         ("os.makedirs(folder + '/d', exist_ok=True); [save(folder + '/d/f', n).result() for n in '23']", ""),
         ("Path(folder, 'price').write_text(str(time.time())); charge(folder).result()", "price has changed"),
+        ("Path(folder, 'log').write_text('header'); append(folder + '/log').result()", "log was written anew"),
+        ("open(folder + '/log', 'a').close(); append(folder + '/log').result()", ""),
         ("for n in '23': save(folder + '/f', n).result(); Path(folder, 'f').read_text()", "has read"),
         ("shutil.rmtree(d := folder + '/d', True); os.mkdir(d); save(d + '/f', '').result()", "d/f is gone"),
     ],
@@ -395,3 +414,25 @@ def test_a_shallow_call_works_after_a_refused_recursion(client, mesh, tmp_path, 
             return "bottom" if x == 1 else root(folder, x - 1).result()
     """)
     assert (story.finish(), story.run.result()) == (State.COMPLETED, "bottom")
+
+
+def test_a_caller_that_removes_the_outputs_of_another_host_is_reported(story):
+    story.start("""
+        @task
+        def save(path):
+            here = os.uname()
+            os.uname = lambda: os.uname_result([here.sysname, "other", *here[2:]])
+            Path(path).write_text("frame")
+
+        @task
+        def root(folder, x):
+            shutil.rmtree(folder + "/frames", True)
+            os.mkdir(folder + "/frames")
+            save(folder + "/frames/0").result()
+            wait_for("ok").result()
+    """)
+    story.reach("ok")
+    story.mesh.close_idle()
+    story.restart_at("ok")
+    story.finish(ok=1)
+    assert "frames/0 is gone" in story.warnings

@@ -340,6 +340,7 @@ OPEN = "act(folder, 'open').result()\n    "
         (OPEN + "try: expose(folder)\n    finally: close.position = 0", True),
         (OPEN + "try: expose(folder)\n    except Declined:\n        close(folder)\n        raise", True),
         (OPEN + "try: expose(folder)\n    except Declined:\n        close(folder)\n        raise OSError()", True),
+        (OPEN + "try: expose(folder)\n    except Declined: close(folder); raise", True),
         ("with opened(folder): expose(folder)", True),
         (OPEN + "with contextlib.ExitStack() as stack: stack.callback(close, folder); expose(folder)", True),
         ("try: expose(folder)\n    finally: close(folder)", False),
@@ -401,3 +402,33 @@ def test_a_fresh_start_follows_a_cleanup_that_sleeps(story):
             call.cancel()
     """)
     assert (story.finish(), story.effects) == (State.COMPLETED, "lock unlock glitch off lock unlock glitch off")
+
+
+REJECTED = """
+def reject(folder):
+    act(folder, "refund").result()
+    raise Declined
+
+@task(retries={retries})
+def root(folder, x):
+    act(folder, "charge").result()
+    if "refund" not in Path(folder, "ledger").read_text():
+        {rejection}
+    act(folder, "ship").result()
+"""
+
+
+@pytest.mark.parametrize("retries", [0, 1])
+@pytest.mark.parametrize("rejection", ["act(folder, 'refund').result(); raise Declined", "reject(folder)"])
+def test_a_call_on_the_way_to_a_raise_cleans_up(story, retries, rejection):
+    story.start(REJECTED.format(retries=retries, rejection=rejection))
+    if not retries:
+        story.finish()
+        story.retry()
+    assert (story.finish(), story.effects) == (State.COMPLETED, "charge refund charge ship")
+
+
+def test_a_caller_that_always_raises_has_not_cleaned_up(story):
+    story.start(CAUGHT.format(retries=0, body="act(folder, 'charge').result(); raise Declined"))
+    story.finish()
+    assert (story.retry("result(); raise Declined", "result()"), story.effects) == (State.COMPLETED, "charge")

@@ -47,12 +47,12 @@ def role_of_call(task_code: CodeType | None, *, has_seen_failure: bool) -> Role:
     has_handlers = any(frame.f_code.co_exceptiontable for frame in frames)
     is_in_handler = sys.exception() is not None
     is_cleanup = any(frame.f_code.co_name in _EXITS for frame in frames)
-    if not (has_handlers or has_seen_failure):
-        return Role(False, is_cleanup, is_cleanup, False, False)
     places = [_place(frame.f_code, frame.f_lasti) for frame in frames]
     is_cleanup |= any(place.is_cleanup for place in places)
     may_undo = is_cleanup or any(place.is_in_handler and place.is_statement for place in places)
-    may_undo |= has_seen_failure and any(place.leads_to_raise for place in places)
+    # If every way through the task ends in `raise`, that is a mistake in the task, and no reaction to anything.
+    is_unfinished = bool(frames) and frames[-1].f_code is task_code and places[-1].always_fails and not has_seen_failure
+    may_undo |= any(place.leads_to_raise for place in (places[:-1] if is_unfinished else places))
     is_failing = is_in_handler and bool(frames) and frames[-1].f_code is task_code and _leaves_all(places)
     return Role(has_handlers, is_cleanup, may_undo, is_in_handler, is_failing)
 
@@ -73,6 +73,13 @@ def is_call_returned() -> bool:
     """Whether that call is a part of a `return` statement in such a block."""
     frame = next(user_frames(sys._getframe()))
     return _place(frame.f_code, frame.f_lasti).is_returned
+
+
+def is_last_call_of(task_code: CodeType | None) -> bool:
+    """Whether the function of the task leaves such a block and returns, as soon as that call is made."""
+    frame = next(user_frames(sys._getframe()))
+    place = _place(frame.f_code, frame.f_lasti)
+    return frame.f_code is task_code and bool(place.blocks) and place.ends_return
 
 
 def is_entering_block() -> bool:
@@ -105,12 +112,15 @@ class _Place(NamedTuple):
     """Whether its result is discarded."""
     leads_to_raise: bool
     """Whether the code after it always raises."""
+    always_fails: bool
+    """Whether the whole function does."""
     fails_function: bool
     """Whether the function does not catch that exception."""
     passes_errors_on: bool
     """Whether the function does not catch an exception of the call."""
     blocks: tuple[int, ...]
     is_returned: bool
+    ends_return: bool
 
     @property
     def is_cleanup(self) -> bool:
@@ -136,8 +146,10 @@ def _place(code: CodeType, offset: int) -> _Place:
         is_in_finally=flow.is_in_finally(index),
         is_statement=flow.is_discarded(index),
         leads_to_raise=flow.always_raises(index, is_uncaught=False),
+        always_fails=flow.always_raises(0, is_uncaught=False),
         fails_function=flow.always_raises(index, is_uncaught=True),
         passes_errors_on=handler is None or flow.always_raises(handler, is_uncaught=True),
         blocks=flow.blocks(index),
         is_returned=flow.is_returned(index),
+        ends_return=flow.ends_return(index),
     )

@@ -47,6 +47,8 @@ class ChangedFiles:
         self._written: set[str] = set()
         """By this attempt, and by the calls that it has repeated."""
         self._written_folders: set[str] = set()
+        self._replaced: set[str] = set()
+        """Those to which this attempt has not only appended."""
         self._referenced: set[str] = set()
         """The paths that this attempt may have given to compiled code."""
         self._outdated: set[str] = set()
@@ -66,7 +68,7 @@ class ChangedFiles:
     def check(self, end: CallEnd) -> FileChange | None:
         """The caller gets the end of a past call."""
         self._read_events()
-        used = [*_files_of(end)]
+        used = [*self._files_of(end)]
         outputs = {path for each, path in used if each.kind in _OUTPUTS}
         output_folders = {parent for path in outputs if os.path.isabs(path) for parent in with_parents(path)}
         inputs = {path for each, path in used if each.kind not in _OUTPUTS}
@@ -88,7 +90,8 @@ class ChangedFiles:
     def _check_output(self, used: Dependency, path: str, *, is_input: bool) -> Iterator[FileChange]:
         is_gone = states.status_of(path) is None
         if used.kind is Kind.APPENDED:
-            text = f"{path} is gone" if is_gone else ""
+            text = f"{path} was written anew" if path in self._replaced else ""
+            text = f"{path} is gone" if is_gone else text
         else:
             is_temporary = used.kind is Kind.WROTE and bool(used.detail)
             text = "" if is_temporary or not os.path.isabs(path) else _change_of(used)
@@ -102,7 +105,7 @@ class ChangedFiles:
 
     def note_repeated(self, end: CallEnd) -> None:
         """The call runs again, so the calls that have used its outputs may have to follow."""
-        for each, path in _files_of(end):
+        for each, path in self._files_of(end):
             if each.kind in (Kind.WROTE, Kind.SAVED):
                 self._note_write(path)
 
@@ -126,11 +129,21 @@ class ChangedFiles:
         for event in events:
             if event.kind in WRITTEN_KINDS and not _is_existing_folder(event):
                 self._note_write(event.name)
+                if event.kind is Kind.WROTE:
+                    self._replaced.add(event.name)
             elif event.kind is Kind.READ:
                 if event.state == REFERENCED:
                     self._referenced.add(event.name)
                 if event.name in self._outdated and states.status_of(event.name) is not None:
                     self._outdated_reads.append(event.name)
+
+    def _files_of(self, end: CallEnd) -> Iterator[tuple[Dependency, str]]:
+        """Those that this host can see, or that this attempt may have removed, with their paths."""
+        for host, used in map(dependencies.decode, end.files):
+            for each in used:
+                path = _path(each)
+                if not _is_on_other_host(host, each, path) or self._is_written(path):
+                    yield each, path
 
     def _note_write(self, path: str) -> None:
         self._outdated.discard(path)
@@ -152,15 +165,6 @@ class ChangedFiles:
 def _is_existing_folder(event: Dependency) -> bool:
     """Whether the event is a `mkdir` that has changed nothing."""
     return event.state == dependencies.FOLDER == states.kind_of(states.status_of(event.name))
-
-
-def _files_of(end: CallEnd) -> Iterator[tuple[Dependency, str]]:
-    """Those that this host can see, with their paths."""
-    for host, used in map(dependencies.decode, end.files):
-        for each in used:
-            path = _path(each)
-            if not _is_on_other_host(host, each, path):
-                yield each, path
 
 
 def _change_of(used: Dependency) -> str:

@@ -60,12 +60,35 @@ class ControlFlow:
 
     def is_returned(self, index: int) -> bool:
         """Whether the value is still on the stack at the end of its block."""
-        for later in range(index + 1, len(self.steps)):
-            if self.steps[later].opname.startswith(_STATEMENT_ENDS):
+        return self._rest_of_return(index) is not None
+
+    def ends_return(self, index: int) -> bool:
+        """The same, and no further call comes before that end."""
+        rest = self._rest_of_return(index)
+        return rest is not None and not any(step.opname in _CALLS for step in rest)
+
+    def _rest_of_return(self, index: int) -> list[dis.Instruction] | None:
+        rest: list[dis.Instruction] = []
+        later = index + 1
+        while later < len(self.steps):
+            step = self.steps[later]
+            if step.opname == "JUMP_FORWARD":  # Over the other branch of a conditional expression.
+                later = self.index_at(step.argval)
+                continue
+            if step.opname.startswith(_STATEMENT_ENDS):
                 break
             if self.handler_of(later) != self.handler_of(index):
-                return True
-        return False
+                return rest
+            rest.append(step)
+            later += 1
+        return None
+
+    def statement(self, index: int) -> list[dis.Instruction]:
+        """The instructions of the simple statement that contains this one."""
+        ends = [at for at, step in enumerate(self.steps) if step.opname.startswith(_STATEMENT_ENDS)]
+        start = max((at + 1 for at in ends if at < index), default=0)
+        end = min((at for at in ends if at >= index), default=index)
+        return self.steps[start : end + 1]
 
     def running_handlers(self, index: int) -> tuple[int, ...]:
         """One number for each `except` or `finally` clause around the instruction that is handling an exception. Python

@@ -13,7 +13,9 @@ from meshflow.interpreter.loaded_modules import is_installed
 
 _CLOCKS = frozenset(("time", "time_ns", "monotonic", "monotonic_ns", "perf_counter", "perf_counter_ns"))
 _CLOCK_METHODS = frozenset(("now", "utcnow"))
-CLOCK_NAMES = _CLOCKS | _CLOCK_METHODS
+_DATE_TYPES = frozenset(("datetime64", "Timestamp"))
+"""Of NumPy and pandas, which read the clock for the text `now`."""
+CLOCK_NAMES = _CLOCKS | _CLOCK_METHODS | _DATE_TYPES
 TIME_LIMITS = frozenset(("stop_after_delay", "stop_before_delay"))
 """Of tenacity."""
 _ROUNDS = 3
@@ -49,15 +51,17 @@ class _Readings:
 
     def __init__(self) -> None:
         self._of_attributes: dict[str, set[object]] = {}
-        self._of_functions: dict[str, set[object]] = {}
+        self._of_functions: dict[object, set[object]] = {}
+        self._of_cells: dict[str, set[object]] = {}
 
     def follow(self, code: CodeType) -> int | None:
         """Returns the line of a condition on elapsed time."""
         instructions = [each for each in dis.get_instructions(code) if each.opname not in _PREFIXES]
-        of_variables: dict[str, set[object]] = {}
+        of_variables = {name: self._of_cells[name] for name in code.co_freevars if name in self._of_cells}
         for line, group in groupby(instructions, line_of):
             steps = [*group]
             readings: set[object] = set()
+            lambda_code = next((step.argval for step in steps if isinstance(step.argval, CodeType)), None)
             for index, step in enumerate(steps):
                 names = step.argval if isinstance(step.argval, tuple) else (step.argval,)
                 known = self._of_attributes if step.opname in (*_ATTRIBUTES, "STORE_ATTR") else of_variables
@@ -69,11 +73,15 @@ class _Readings:
                     readings = set()
                 elif step.opname.startswith("STORE_"):
                     known[names[0]] = {*readings}
+                    if step.opname == "STORE_DEREF":
+                        self._of_cells[names[0]] = {*readings}
+                    if lambda_code in self._of_functions:
+                        self._of_functions[names[0]] = self._of_functions[lambda_code]
                 elif step.opname.startswith("LOAD_") and step.opname != "LOAD_CONST":
                     readings.update(*[known.get(name, ()) for name in names])
                     readings.update((step.positions, each) for each in self._of_functions.get(step.argval, ()))
                 elif step.opname == "RETURN_VALUE" and readings:
-                    self._of_functions[code.co_name] = {*islice(readings, 2)}
+                    self._of_functions[code if code.co_name == "<lambda>" else code.co_name] = {*islice(readings, 2)}
                 elif step.opname == "COMPARE_OP" and len(readings) > 1:
                     is_logged = any(each.argval in LOGGERS for each in steps[:2])
                     if not is_logged and not _only_logs(instructions, step):
@@ -113,5 +121,7 @@ def _reads_clock(steps: Sequence[dis.Instruction], index: int) -> bool:
     step = steps[index]
     if step.opname in _ATTRIBUTES and step.argval in _CLOCK_METHODS:
         return True
+    if step.argval in _DATE_TYPES:
+        return any(each.argval == "now" for each in steps[index + 1 : index + 2])
     is_called = any(each.opname == "CALL" and not each.arg for each in steps[index + 1 : index + 2])
     return is_called and step.opname.startswith("LOAD_") and step.argval in _CLOCKS

@@ -31,6 +31,11 @@ class GuardedCalls:
                 calls = self._by_frame.setdefault(frame, {}).setdefault(block, [])
                 calls.append(GuardedCall(key, task, is_call_returned()))
 
+    def returned(self) -> list[str]:
+        """The keys of the calls that the running `return` statement has made."""
+        frame, blocks = next(enclosing_blocks())
+        return [call.key for call in self._by_frame[frame][blocks[0]] if call.is_returned]
+
     def take_left(self) -> list[GuardedCall]:
         """The calls of the blocks that the running functions have left since the last time."""
         found = []

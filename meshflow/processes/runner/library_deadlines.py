@@ -8,6 +8,7 @@ import dis
 import gc
 import signal
 import sys
+import threading
 from collections.abc import Iterable
 from functools import lru_cache
 from types import CodeType, FrameType
@@ -24,6 +25,8 @@ def library_deadline() -> str:
     """What keeps a deadline around the call that this thread is making; empty: nothing does."""
     if signal.getitimer(signal.ITIMER_REAL)[0]:
         return "a timer of the module signal"
+    if any(isinstance(each, threading.Timer) and not each.finished.is_set() for each in threading.enumerate()):
+        return "a threading.Timer"
     for frame in user_frames(sys._getframe()):
         if _is_timed_loop(frame.f_code) and _may_have_limit(frame):
             return f"{frame.f_globals.get('__name__')}.{frame.f_code.co_name}"

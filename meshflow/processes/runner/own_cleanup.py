@@ -40,12 +40,15 @@ def _passed_instructions(error: BaseException) -> Iterator[tuple[CodeType, int]]
 
 
 def _cleanup_steps(flow: ControlFlow, offset: int, *, counts_with: bool) -> Iterator[dis.Instruction]:
-    idle_lines = {line_of(step) for step in flow.steps if step.argval in LOGGERS or step.opname == "RAISE_VARARGS"}
     for handler in flow.with_handlers(flow.index_at(offset))[1:]:
         for index in flow.reachable(handler, follows_exceptions=False):
             step = flow.steps[index]
             if step.opname == "WITH_EXCEPT_START" and counts_with:
                 yield step
-            is_action = step.opname.startswith(_ACTIONS) and line_of(step) not in idle_lines
+            is_action = step.opname.startswith(_ACTIONS) and not any(map(_logs_or_raises, flow.statement(index)))
             if is_action and flow.running_handlers(index) and flow.always_raises(index, is_uncaught=False):
                 yield step
+
+
+def _logs_or_raises(step: dis.Instruction) -> bool:
+    return step.argval in LOGGERS or step.opname == "RAISE_VARARGS"

@@ -31,7 +31,7 @@ from meshflow.processes.runner import inherited_roles
 from meshflow.processes.runner.call_describer import CallDescriber
 from meshflow.processes.runner.call_errors import error_of
 from meshflow.processes.runner.call_requests import CallRequests, Identity
-from meshflow.processes.runner.call_roles import Role, role_of_call
+from meshflow.processes.runner.call_roles import Role, is_last_call_of, role_of_call
 from meshflow.processes.runner.call_settings import CallSettings
 from meshflow.processes.runner.caller_termination import is_in_call_code
 from meshflow.processes.runner.elapsed_time import condition_on_elapsed_time
@@ -280,6 +280,9 @@ class TaskCaller:
             self._has_undone |= role.may_undo and not call.is_wait
             if role.has_handlers and not role.is_cleanup:
                 self._guarded.add(key, call.dag.result_task)
+        if role.has_handlers and not role.is_cleanup and is_last_call_of(self._task_code):
+            for returned in self._guarded.returned():  # The block may clean up without a call.
+                self._ends.first([returned])
         return CallHandle(name, self, key, identity.site)
 
     def _note_found(self, replay: "Replay", key: str, *, is_sleep: bool) -> None:
