@@ -113,6 +113,16 @@ WORDINGS = {
         "tasks have used relative paths in ",
         "declare such files in inputs= and outputs=, or, if all hosts have your folder, submit with --here (here=True)",
     ),
+    Topic.PROJECT_FILES: Wording(
+        "tasks have run only on hosts that see the project folder, because they use its files: ",
+        "to use all hosts, declare these files in inputs= and outputs=",
+    ),
+    Topic.MISSED_FILE: Wording("steps have not got files that the project has: ", "declare them in inputs="),
+    Topic.SHELL_VARIABLE: Wording(
+        "tasks have read variables that only the submitter's shell has: ",
+        "pass them as arguments, read them at the top of the script, or set them for the nodes",
+    ),
+    Topic.OUTDATED_CODE: Wording("a schedule has run with outdated code: ", "update it with meshflow schedule update"),
     Topic.OWN_COPY: Wording(
         "tasks have used the project's path on the own disks of other hosts: ",
         "unless this is meant, declare such files in inputs= and outputs=, and use their labels or relative paths",
