@@ -41,6 +41,9 @@ package_variables: dict[bytes, bytes] = {}
 pinned_variables: dict[str, str] = {}
 """In a task process: the variables for the threads and devices of its tasks. Those of a program do not replace them."""
 
+adopted_variables: Variables = {}
+"""In a task process: the variables with which its tasks start, in place of those of the node (`submitter_shell.py`)."""
+
 _assignment_stack: list[set[bytes]] = []
 """For each script that is being imported, the variables that it has set, even to the values that they had."""
 _DEFINITION = re.compile(rb"^\s*(?:export\s+)?(\w+)\s*=", re.MULTILINE)
@@ -77,7 +80,7 @@ def environment() -> dict[bytes, bytes]:
 
 def changed_variables() -> Variables:
     """The environment variables that this program has changed."""
-    initial, current = _initial_environment(), environment()
+    initial, current = initial_environment(), environment()
     assigned = _assigned_by_program()
     found: Variables = {name: text for name, text in current.items() if initial.get(name) != text or name in assigned}
     found.update((name, None) for name in initial.keys() - current.keys())
@@ -215,7 +218,7 @@ def is_package_importing() -> bool:
 
 
 @cache
-def _initial_environment() -> dict[bytes, bytes]:
+def initial_environment() -> dict[bytes, bytes]:
     """The variables with which the program was started, if the system shows them."""
     try:
         with open("/proc/self/environ", "rb") as file:

@@ -42,6 +42,21 @@ class Interpreter(NamedTuple):
     """With this, it finds the MeshFlow of the node (`system/pinned_code.py`)."""
 
 
+class Shell(Struct):
+    """What tasks know of the shell of their submitter (`interpreter/submitter_shell.py`)."""
+
+    names: bytes
+    """The checksums of the names of its variables, one after the other. Each job has them, so they must be short."""
+    path: bytes
+    """The checksum of its PATH."""
+    is_activated: bool
+    """Whether `python` is the submitter's Python there."""
+    locale: dict[bytes, bytes]
+    """LANG, and the variables for the categories of a locale."""
+    is_coerced: bool
+    """Whether LC_CTYPE was set by Python, and not by the shell."""
+
+
 class Profile(Struct):
     """The imports of some code, and the circumstances in which it makes them."""
 
@@ -63,6 +78,7 @@ class Profile(Struct):
     """Whether the Python of that environment runs the job. Otherwise it is only activated."""
     interpreter: Interpreter | None = None
     """The choice of the node, which is never sent. None: its own Python."""
+    shell: Shell | None = None
 
     def encoded(self) -> bytes:
         """The bytes for `profile_of`."""

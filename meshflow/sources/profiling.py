@@ -22,7 +22,7 @@ from pathlib import Path
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
-from meshflow.interpreter import outline, user_code
+from meshflow.interpreter import outline, submitter_shell, user_code
 from meshflow.interpreter.installed_packages import software_for
 from meshflow.interpreter.loaded_modules import file_of, is_installed, spec_of, variable
 from meshflow.interpreter.outline import Outline
@@ -127,7 +127,8 @@ def profile(
         each for each in modules if each not in packages and not each.startswith(prefixes) and _is_package(each)
     ]
     software = software_for(needed=[*needed, *_import_order(modules, loaded_source)], possible=reached)
-    return Profile(tuple(packages), dict(variables), kind=_kind(name, sources), software=software)
+    shell = submitter_shell.describe()
+    return Profile(tuple(packages), dict(variables), kind=_kind(name, sources), software=software, shell=shell)
 
 
 def _kind(name: str, sources: list[Outline]) -> str:

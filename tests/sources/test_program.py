@@ -84,7 +84,7 @@ def test_snapshot_includes_modules_of_argument_classes_for_installed_function(
 
 def test_environment_changes_of_program_are_sent_with_calls(monkeypatch: pytest.MonkeyPatch) -> None:
     """Also with functions that are installed, whenever it was set."""
-    monkeypatch.setattr(process_environment, "_initial_environment", lambda: {b"PATH": b"/bin", b"GONE": b"1"})
+    monkeypatch.setattr(process_environment, "initial_environment", lambda: {b"PATH": b"/bin", b"GONE": b"1"})
     monkeypatch.setattr(os, "environ", os._Environ({b"PATH": b"/bin"}, *[lambda each: each] * 4))  # type: ignore[arg-type]
     monkeypatch.setattr(os, "environb", os.environ)
     code = ProgramCode(lambda _: None)
