@@ -17,6 +17,7 @@ from meshflow.dependencies import commands
 from meshflow.dependencies.paths import dependency_name
 from meshflow.interpreter.misfit import python_for_programs
 from meshflow.protocol.dependencies import DIGITS, PROGRAM, Dependency, Kind
+from meshflow.protocol.environment import COMMANDS_FOLDER
 from meshflow.sources.distributions import version_of
 
 _NODE_PATH = "$PATH"
@@ -47,6 +48,8 @@ class Versions:
         found, own = [], (sys.executable, python_for_programs())
         for each in code:
             folder, name = os.path.split(each)
+            if folder.endswith(COMMANDS_FOLDER):  # It counts as code of the run.
+                continue
             is_installed = not dependency_name(each) and "/meshflow-" not in each
             if (folder in folders or is_installed) and each not in own and name not in commands.SHELLS:
                 name = name if folder in folders else each

@@ -28,7 +28,15 @@ from meshflow.environments.places import PLATFORM, digest_of, folder_digest, is_
 from meshflow.errors import UsageError
 from meshflow.interpreter.python_version import PYTHON
 from meshflow.passwords import HIDDEN, hide_passwords
-from meshflow.protocol.environment import BUILD_SETTING, CONDA, FOLDER, PIP_SECTION, SOURCE_SETTING, Environment
+from meshflow.protocol.environment import (
+    BUILD_SETTING,
+    CONDA,
+    FOLDER,
+    LOCAL_ENTRY,
+    PIP_SECTION,
+    SOURCE_SETTING,
+    Environment,
+)
 from meshflow.protocol.structs import Struct, msgspec
 from meshflow.system import pinned_code
 from meshflow.system.durable_files import replace_file
@@ -183,7 +191,7 @@ def _install_locked(installer: Installer, lines: list[str]) -> None:
     if settings := [each for each in lines if each.startswith((SOURCE_SETTING, BUILD_SETTING))]:
         installer.write("pyproject.toml", ["[tool.uv]", *(each.partition(" ")[2] for each in settings)])
     options = [each for each in lines if each.startswith("--") and each != "--require-hashes"]
-    packages = [each for each in lines if not each.startswith("--") and each not in settings]
+    packages = [each for each in lines if not each.startswith(("--", LOCAL_ENTRY)) and each not in settings]
     for has_hash in (True, False):  # If one package has a hash, pip demands hashes for all.
         if group := [each for each in packages if (" --hash" in each) == has_hash]:
             installer.install([*options, *group])

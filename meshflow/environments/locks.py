@@ -15,7 +15,7 @@ from functools import cache
 from pathlib import Path
 
 from meshflow.config.texts import read_text
-from meshflow.environments import explicit, files, projects
+from meshflow.environments import explicit, files, local_packages, projects
 from meshflow.environments.channel_settings import ChannelSettings
 from meshflow.environments.lock_entry import Format, LockEntry
 from meshflow.environments.places import (
@@ -111,19 +111,29 @@ def _lock_file(name: str, path: Path, form: Format, runs_functions: bool) -> Env
     entry = _current_entry(path, form, wishes, python, runs_functions)
     for note in entry.notes:
         _note_once(f"the environment {name!r} {note}")
-    if folders := ", ".join(str(files.local_path(each)) for each in entry.folders):
-        _note_once(
-            f"the environment {name!r} has only the dependencies of {folders}, because no lock can pin a folder; "
-            "runs bring the modules that they import, and for anything else name a wheel"
-        )
     lines = [*entry.settings, *map(files.without_login, wishes.options), *_requirements(entry, wishes)]
-    kind, text = REQUIREMENTS, "\n".join(lines) if entry.pip else ""
+    kind = REQUIREMENTS
+    text = "\n".join([*(lines if entry.pip else ()), *_local_lines(name, path, form, entry)])
     if form is Format.CONDA:
         kind, text = CONDA, "\n".join(entry.conda) + PIP_SECTION + text
     variables = tuple(sorted(wishes.variables.items()))
     return Environment(
         kind, name, text, digest_of(entry.digest, variables), entry.python or python, PLATFORM, variables
     )
+
+
+def _local_lines(name: str, path: Path, form: Format, entry: LockEntry) -> list[str]:
+    """The lines for the packages in folders, which no lock can pin."""
+    folders = [*map(files.local_path, entry.folders)]
+    if form is Format.PROJECT and path.parent not in folders and local_packages.is_packaged(path.parent):
+        folders.insert(0, path.parent)
+    found = {folder: local_packages.entries_of(folder) for folder in folders}
+    if unknown := ", ".join(str(folder) for folder, entries in found.items() if not entries):
+        _note_once(
+            f"the environment {name!r} has only the dependencies of {unknown}, whose modules were not found; "
+            "put them into src/, or name a wheel"
+        )
+    return [each.line() for entries in found.values() for each in entries]
 
 
 @cache

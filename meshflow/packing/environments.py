@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
+from operator import attrgetter
 from typing import Any, NamedTuple
 
 from meshflow.models.job_needs import OfWorkflow, environment_name
@@ -86,11 +87,18 @@ class Environments:
                 settings[kind] = Setting(is_command=role == "command" or (role == "builtin" and not of_functions))
         return lambda task: settings[self._kind_of(task)]
 
+    def lock_all(self, tasks: Sequence[BaseTask], folder: str) -> None:
+        """Fill `locks` for the tasks of a dag. Raises as `setting`."""
+        if self.of_run or any(map(_environment_of, tasks)):
+            self.settings_of(tasks, folder)
+
     def _kind_of(self, task: BaseTask) -> tuple[str, str]:
         own, role = task._job_environment, task._job_role
         name = own if own and not isinstance(own, OfWorkflow) else self.of_run or own[:]
         return name, "callbacks" if role == "command" and any(map(callable, vars(task).values())) else role
 
+
+_environment_of = attrgetter("_job_environment")
 
 _chosen: ContextVar[Environments | None] = ContextVar("environments")
 _is_drawing = ContextVar("is_drawing", default=False)

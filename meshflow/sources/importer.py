@@ -22,6 +22,7 @@ import time
 import traceback
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
+from functools import lru_cache
 from importlib.abc import MetaPathFinder
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from importlib.util import decode_source
@@ -36,6 +37,8 @@ from meshflow.interpreter.import_hooks import run_import_hooks
 from meshflow.interpreter.loaded_modules import insert_before_installed, module_paths, spec_of
 from meshflow.moved import stored_as
 from meshflow.pickling import pickler, user_modules
+from meshflow.protocol.environment import COMMANDS_FOLDER, local_entries
+from meshflow.protocol.profile import profile_of
 from meshflow.sources import shared_libraries
 from meshflow.sources.import_guard import importing_script, inspecting
 from meshflow.sources.shadowing import pop_shadowed_modules
@@ -121,9 +124,19 @@ class ActiveSnapshot:
         """The PYTHONPATH of the programs that tasks start."""
         self.update_module_path()
 
+    def with_local_paths(self, variables: Mapping[str, str]) -> dict[str, str]:
+        """The new values of those among these variables that lack the folders of the environment's local packages."""
+        changed = {}
+        for name, folders in _local_paths(misfit.profile, self.folder, self.origin.roots).items():
+            if folders not in (text := variables.get(name, "")):
+                changed[name] = f"{folders}{os.pathsep}{text}" if text else folders
+        return changed
+
     def update_module_path(self) -> None:
         """Put the folders on the module path of this process and of the programs that it starts. A task may have
         removed them."""
+        if _local_paths(misfit.profile, self.folder, self.origin.roots):
+            os.environ.update(self.with_local_paths(os.environ))
         # Not by `os.environ`, which is compared for each task, nor by `os.putenv`, which is watched.
         posix.putenv("PYTHONPATH", self.python_path)
         if self.roots and self.roots[0] not in sys.path:
@@ -168,6 +181,21 @@ class ActiveSnapshot:
             # Without a time, it is not compared with the current file.
             linecache.cache[original] = len(text), None, text.splitlines(True), original
         return original
+
+
+@lru_cache(maxsize=8)
+def _local_paths(profile: bytes, folder: str, roots: tuple[str, ...]) -> Mapping[str, str]:
+    """The folders of a snapshot that PYTHONPATH and PATH need for the local packages of the profile's environment."""
+    environment = profile_of(profile).environment
+    entries = [each for each in local_entries(environment.lock) if each.root in roots] if environment else []
+    modules: dict[str, None] = {}
+    commands: dict[str, None] = {}
+    for root, key in entries:
+        copy = f"{folder}/{roots.index(root)}"
+        modules[copy] = None
+        if key.startswith(f"{COMMANDS_FOLDER}/"):
+            commands[f"{copy}/{COMMANDS_FOLDER}"] = None
+    return {name: os.pathsep.join(found) for name, found in (("PYTHONPATH", modules), ("PATH", commands)) if found}
 
 
 def changed_values_in(changes: bytes, module: str) -> Mapping[str, object]:
