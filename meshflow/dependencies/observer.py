@@ -22,12 +22,12 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial, update_wrapper
-from itertools import filterfalse
+from itertools import filterfalse, islice
 from pathlib import PurePath
 from types import CodeType, FrameType, FunctionType
 from typing import Any
 
-from meshflow.dependencies import file_events, frames, modules, states
+from meshflow.dependencies import file_events, frames, modules, shell_variables, states
 from meshflow.dependencies.compiled import CompiledPackages
 from meshflow.dependencies.deferred_paths import CallSite, PathsByFolder
 from meshflow.dependencies.environment import is_of_host, variable_dependency
@@ -35,11 +35,13 @@ from meshflow.dependencies.literals import packages_in, paths_in
 from meshflow.dependencies.modules import REFERENCE, ModuleTracker
 from meshflow.dependencies.paths import CodeVersion, encode_record, simple_join, stream_dependency
 from meshflow.dependencies.recording import Recording
-from meshflow.dependencies.tracing import Trace, wrap_popen
+from meshflow.dependencies.tracing import Trace, variables_of, wrap_popen
 from meshflow.dependencies.versions import Versions
+from meshflow.interpreter import misfit
 from meshflow.interpreter.import_hooks import once_imported
 from meshflow.interpreter.loaded_modules import file_of
 from meshflow.interpreter.process_environment import environment
+from meshflow.interpreter.submitter_shell import has_variable
 from meshflow.interpreter.wrapping import wrap
 from meshflow.pickling import random_streams, reducers
 from meshflow.protocol import dependencies
@@ -133,10 +135,10 @@ class Observer:
             "os.rename": file_events.on_rename,
             **dict.fromkeys(("os.symlink", "os.link"), file_events.on_new_link),
             "os.fork": self._on_fork,
-            "os.system": lambda recording, frame, text: file_events.on_command(
+            "os.system": lambda recording, frame, text: self._on_command(
                 recording, frame, "sh", ["sh", "-c", text], None, None
             ),
-            "subprocess.Popen": file_events.on_command,
+            "subprocess.Popen": self._on_command,
         }
 
     # --- the life of a recording ---
@@ -387,6 +389,7 @@ class Observer:
         recording, key = self._recording or self._muted, os.fsencode(name)
         if recording is not None and not is_of_host(name) and os.environb.get(key) == self._variables.get(key):
             recording.events.append(variable_dependency(name))
+        shell_variables.note_read(name)
 
     def record_notebook(self, cells: Iterable[tuple[str, object]], folder: str) -> None:
         """A kernel is about to run these cells in a folder."""
@@ -401,10 +404,15 @@ class Observer:
             self._recording.has_known_modules |= are_all
             self.add(*scripts.values())
 
-    def record_command(self, words: Sequence[str], folder: str, environment: Mapping[str, str]) -> None:
-        """The task is about to start a program in a folder, where the observer does not see it."""
-        if self._recording is not None:
-            self._handle(lambda recording, _: file_events.record_command(recording, words, folder, environment), ())
+    def record_command(self, words: Sequence[str], folder: str, environment: Mapping[str, str]) -> Sequence[str]:
+        """The task is about to start a program in a folder, where the observer does not see it. Returns the paths of
+        its programs and scripts, unless the task has started the same ones before."""
+        recording = self._recording
+        if recording is None:
+            return ()
+        count = len(recording.programs)
+        self._handle(lambda recording, _: file_events.record_command(recording, words, folder, environment), ())
+        return _code_since(recording, count)
 
     def _tracker(self) -> ModuleTracker:
         if self._modules is None or self._modules.active is not importer.active:
@@ -551,6 +559,8 @@ class Observer:
             try:
                 return original(variables, name)
             except BaseException as exc:
+                if self._recording is not None and type(name) is str and has_variable(misfit.profile, name):
+                    self._handle(self._on_missing_variable, (name,))
                 exc.__traceback__ = exc.__traceback__ and exc.__traceback__.tb_next
                 raise
 
@@ -708,6 +718,22 @@ class Observer:
         if not frames.is_library(reader) and not frames.module_of(reader).startswith("meshflow."):
             self.record_variable(name)
 
+    def _on_missing_variable(self, _: Recording, frame: FrameType | None, name: str) -> None:
+        """Unlike a dependency, this needs no constant name: a copy of the environment looks up no missing one."""
+        reader = next((each for each in frames.stack(frame) if not frames.is_standard(each)), None)
+        if not frames.is_library(reader) and not frames.module_of(reader).startswith("meshflow."):
+            shell_variables.note_read(name)
+
+    def _on_command(
+        self, recording: Recording, frame: FrameType | None, program: Any, arguments: Any, folder: Any, variables: Any
+    ) -> None:
+        count = len(recording.programs)
+        file_events.on_command(recording, frame, program, arguments, folder, variables)
+        if file_events.is_of_task(frame):
+            words = [arguments] if isinstance(arguments, str | bytes | PurePath) else arguments
+            given = () if variables is None else variables_of(variables)
+            shell_variables.note_command([*map(os.fsdecode, words)], _code_since(recording, count), given)
+
     def _on_hdf5(self, item: Any, *_: object) -> None:
         """A link or a virtual dataset may lead to another file."""
 
@@ -745,6 +771,12 @@ class _Switch:
         observer._recording, observer._muted = other
 
     __exit__ = __enter__
+
+
+def _code_since(recording: Recording, count: int) -> list[str]:
+    """The programs and scripts of the commands that were recorded after the first `count`."""
+    latest = islice(reversed(recording.programs), len(recording.programs) - count)
+    return [path for code, _, _ in latest for path in code]
 
 
 def _failure(problem: Exception) -> Dependency:

@@ -13,13 +13,17 @@ from functools import lru_cache, partial
 from pathlib import Path
 from typing import Unpack
 
+from meshflow.dependencies import shell_variables
 from meshflow.dependencies.environment import is_of_host
 from meshflow.dependencies.observer import observer
 from meshflow.errors import WorkflowError
 from meshflow.fingerprints.reach import Reach
+from meshflow.interpreter import misfit
 from meshflow.interpreter.misfit import python_for_programs
 from meshflow.interpreter.process_environment import environment, pinned_variables
+from meshflow.interpreter.submitter_shell import LOCALE_VARIABLES, locale_variables
 from meshflow.protocol.profile import ACTIVATED
+from meshflow.sources import importer
 from meshflow.system.host_resources import THREAD_VARIABLES
 from meshflow.system.process_group import Sink, StopSignal, running
 from meshflow.tasks.command_step import Command, CommandStep, Execute, Launch, arguments_of
@@ -28,7 +32,7 @@ from meshflow.tasks.options import StepOptions
 
 INHERITED = ("PATH", "HOME", "LANG", "TMPDIR")
 """The variables that commands get from the environment of their node: enough to find programs and to write files, and
-no secrets. They always get those for their threads and devices too."""
+no secrets. They always get those for their threads, devices and locale too."""
 
 _OF_SRUN = ("SLURM_OVERLAP", "SLURM_JOB_ID", "SLURM_CONF", "SLURM_CONF_SERVER")
 """With these, `srun` stays in a job that has set the first. With more, `mpirun` would see room for one process."""
@@ -108,7 +112,8 @@ class ShellTask(CommandStep):
         if not self.has_declared_inputs_only:
             return None
         used = self.value_names
-        names = {*THREAD_VARIABLES, *INHERITED, *self._inherit, *_OF_SRUN} - self._env.keys()  # See `_executing`.
+        # See `_executing`.
+        names = {*THREAD_VARIABLES, *INHERITED, *LOCALE_VARIABLES, *self._inherit, *_OF_SRUN} - self._env.keys()
         if "java" in used:
             names.add("JAVA_HOME")
         return Reach(names.__contains__, not self.has_files and not os.path.isabs(self._cwd or ""), "python" in used)
@@ -127,13 +132,17 @@ class ShellTask(CommandStep):
         return nullcontext(partial(self._execute, cwd, env, stop))
 
     def _command_env(self) -> dict[str, str]:
-        return _variables_of_node((*pinned_variables, *self._inherit), *environment().items()) | self._env
+        inherited = (*pinned_variables, *locale_variables(misfit.profile), *self._inherit)
+        env = _variables_of_node(inherited, *environment().items()) | self._env
+        return env if importer.active is None else env | importer.active.with_local_paths(env)
 
     def _execute(
         self, cwd: str | None, env: dict[str, str], stop: StopSignal | None, command: Command, out: Sink, err: Sink
     ) -> int:
-        if not observer.is_tracing:
-            observer.record_command(arguments_of(command), cwd or ".", env or os.environ)
+        words = arguments_of(command)
+        code = () if observer.is_tracing else observer.record_command(words, cwd or ".", env or os.environ)
+        with observer.paused():
+            shell_variables.note_command(words, code, {*env, *self._inherit}, is_step=True)
         try:
             with nullcontext() if observer.is_tracing else observer.paused():
                 group = running(command, stdout=out, stderr=err, cwd=cwd, env=env)

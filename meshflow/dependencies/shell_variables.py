@@ -1,0 +1,90 @@
+"""Tells the user when a task reads a variable that the submitter's shell has, and the task has not."""
+
+import os
+import re
+from collections.abc import Container, Iterable, Sequence
+from functools import lru_cache
+
+from meshflow.dependencies.environment import is_of_host, variable_state
+from meshflow.dependencies.named_files import read_text
+from meshflow.dependencies.paths import WORKING_FOLDER, dependency_name
+from meshflow.interpreter import misfit, submitter_shell
+from meshflow.interpreter.process_environment import environment, initial_environment
+from meshflow.models import task_notes
+from meshflow.protocol.dependencies import ABSENT, Dependency
+from meshflow.protocol.outcomes import Note, Topic
+from meshflow.protocol.profile import profile_of
+
+_LOOKUP = re.compile(r"""(?:\benviron(?:\.get\(|\[)|\bgetenv\(|\bENV(?:\[|\.fetch\())\s*["'](\w+)|\$ENV\{["']?(\w+)""")
+"""A read in Python, R, Julia, Ruby or Perl."""
+_EXPANSION = re.compile(r"(?<!\\)\$\{?([A-Za-z_]\w*)")
+_ASSIGNMENT = re.compile(r"""\b(\w+)=(?!\S*\$\{?\1\b)|\b(?:for|read(?: -r)?) (\w+)|environ\[["'](\w+)["']\] *=(?!=)""")
+"""`X=${X:-1}` is none, because it reads the variable first."""
+_SHELL_SCRIPT = re.compile(r"#!.*\b(?:ba|da|z|k)?sh\b")
+
+_REMOVED_IN_ENVIRONMENTS = ("PYTHONPATH", "PYTHONHOME")
+
+
+def note_read(name: str) -> None:
+    """The running task has looked for a variable, and has not found it."""
+    if _is_expected(name) and not _is_on_node(name):
+        task_notes.add(Note(Topic.SHELL_VARIABLE, name, step=name))
+
+
+def checked_state(variable: Dependency) -> str:
+    """The current state of a variable that an earlier result has used. If it is kept, the user is told the same."""
+    state = variable_state(variable.name)
+    if state == variable.state == ABSENT:
+        note_read(variable.name)
+    return state
+
+
+def note_command(words: Sequence[str], code: Iterable[str], given: Container[str], *, is_step: bool = False) -> None:
+    """The running task starts a command with the `given` variables. `code` has the paths of its programs and scripts.
+    `is_step`: it gets only those variables of the node that it names in `inherit`."""
+    read, assigned = _names_in(" ".join(words), is_shell=True)
+    for path in code:
+        if dependency_name(path) or WORKING_FOLDER in path:
+            text = read_text(path)
+            is_shell = path.endswith((".sh", ".bash")) or _SHELL_SCRIPT.match(text) is not None
+            read_here, assigned_here = _names_in(text, is_shell=is_shell)
+            read |= read_here
+            assigned |= assigned_here
+    for name in sorted(read - assigned):
+        if name in given:
+            continue
+        if not is_step:
+            note_read(name)
+        elif _is_expected(name):
+            task_notes.add(Note(Topic.SHELL_VARIABLE, f"{name} (missing in inherit=)", step=name))
+
+
+def failure_remark() -> str:
+    """For the error of the running task: the variables that it has missed; empty: there are none."""
+    names = sorted(note.step for note in task_notes.pending.values() if note.topic is Topic.SHELL_VARIABLE)
+    if not names:
+        return ""
+    verb = "is" if len(names) == 1 else "are"
+    return f"{', '.join(names)} {verb} set in the submitter's shell, but not for this task"
+
+
+def _is_expected(name: str) -> bool:
+    if name in _REMOVED_IN_ENVIRONMENTS and profile_of(misfit.profile).environment is not None:
+        return False
+    return submitter_shell.has_variable(misfit.profile, name) and not is_of_host(name)
+
+
+def _is_on_node(name: str) -> bool:
+    """Also if the task itself has removed the variable."""
+    key = os.fsencode(name)
+    return key in environment() or key in initial_environment()
+
+
+@lru_cache(maxsize=256)
+def _names_in(text: str, *, is_shell: bool) -> tuple[frozenset[str], frozenset[str]]:
+    """The variables that a command or a script reads, and those that it sets."""
+    read = {"".join(groups) for groups in _LOOKUP.findall(text)}
+    if is_shell:
+        read.update(_EXPANSION.findall(text))
+    found = _ASSIGNMENT.findall(text) if read or is_shell else []
+    return frozenset(read), frozenset("".join(groups) if is_shell else groups[-1] for groups in found)
