@@ -152,7 +152,7 @@ def test_a_failure_names_the_variable(shell):
 def test_a_schedule_has_the_shell_in_which_it_was_added(shell):
     shell.variables |= {"THRESHOLD": "5", "LANG": "C.utf8"}
     shell.flow('ShellTask("step", "(which python; echo $$LANG $$THRESHOLD) > out.txt", outputs=["out.txt"])()')
-    schedule = shell.type("meshflow schedule add '* * * * * */3' ./flow.py 2>/dev/null")
+    schedule = shell.type("meshflow schedule add '*/3 * * * * *' ./flow.py 2>/dev/null")
     try:
         eventually((shell.folder / "out.txt").exists, "the output of the schedule")
     finally:
@@ -216,7 +216,7 @@ def test_a_project_has_its_own_package(shell):
     assert shell.read("command.txt") == "2 mV\n"
 
     (shell.folder / "script.txt").unlink()
-    schedule = shell.type("meshflow schedule add '* * * * * */3' ./flow.py 2>/dev/null")
+    schedule = shell.type("meshflow schedule add '*/3 * * * * *' ./flow.py 2>/dev/null")
     try:
         (shell.folder / "src").rename(shell.folder / "elsewhere")  # As on a host without the folder.
         eventually((shell.folder / "script.txt").exists, "the output of the schedule")
