@@ -17,8 +17,6 @@ from meshflow.rare_collection import rarely_collected
 if TYPE_CHECKING:
     from meshflow.client.client import Client
     from meshflow.config.config import Config
-    from meshflow.protocol.records import RunRecord
-    from meshflow.session.runs.handle import RunHandle
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -232,20 +230,6 @@ def _expects_nodes(client: "Client") -> bool:
 def has_connect_option() -> bool:
     """Whether `--connect` is on the command line."""
     return "connect" in _options()
-
-
-def named_runs(client: "Client", reference: str) -> list["RunRecord"]:
-    """All open runs of the workflow with this name, or else the one of `named_run`. Only `selected_user` counts."""
-    return client.runs(is_open=True, workflow=reference, user=selected_user()) or [named_run(client, reference).record]
-
-
-def named_run(client: "Client", reference: str) -> "RunHandle":
-    """As `Client.run`, among the runs of `selected_user`."""
-    if (user := selected_user()) is None:
-        return client.run(reference)
-    from meshflow.client.run_search import find_run_of_user
-
-    return client.handle(find_run_of_user(client, reference, user))
 
 
 def _options() -> dict[str, str]:

@@ -1,5 +1,6 @@
 """The tables of nodes and of runs, and the tree of reasons, which several commands print."""
 
+import os
 import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING
@@ -117,6 +118,7 @@ def run_table(
 ) -> None:
     """Print workflow runs. `summaries` are those of `Summaries.of_records`; None: only the records are known."""
     rows, now, is_narrow = [], time.time(), terminal_width() < _WIDE_COLUMNS
+    projects = {record.folders[0] for record in records if record.folders}
     for record in records:
         summary = summaries[record.run] if summaries else summary_of_record(record)
         text, origin = summary.text, _origin(record, time_format)
@@ -135,17 +137,22 @@ def run_table(
                 f"{summary.counts.done}/{summary.counts.total}",
                 node_name(record.owner) if record.owner else "",
                 account_of(record.user) if is_narrow else record.user,
+                _project_label(record) if len(projects) > 1 else "",
                 arguments_label(record.arguments, _ARGUMENTS_CHARS),
                 text,
             ]
         )
-    headers = ["RUN", "WORKFLOW", "STATE", "STARTED", "TOOK", "DONE", "OWNER", "USER", "ARGUMENTS", "REASON"]
-    for optional in ("USER", "ARGUMENTS"):
+    headers = ["RUN", "WORKFLOW", "STATE", "STARTED", "TOOK", "DONE", "OWNER", "USER", "PROJECT", "ARGUMENTS", "REASON"]
+    for optional in ("USER", "PROJECT", "ARGUMENTS"):
         column = headers.index(optional)
         if not any(row[column] for row in rows):
             for row in (headers, *rows):
                 del row[column]
     table(headers, rows, has_notes=1 + ("ARGUMENTS" in headers))
+
+
+def _project_label(record: RunRecord) -> str:
+    return one_line(os.path.basename(record.folders[0]) or record.folders[0]) if record.folders else ""
 
 
 def show_users(run: "RunRecord | RunView", indent: str = "") -> None:

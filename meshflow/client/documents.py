@@ -110,6 +110,7 @@ def run_document(
         retry_of=record.retry_of,
         scheduled_by=record.scheduled_by,
         part_of=record.part_of,
+        project=record.folders[0] if record.folders else None,
         label=arguments_label(record.arguments),
         now=None if summary is None or record.state.is_final else summary_document(summary),
     )

@@ -250,6 +250,7 @@ class Recurring(NamedTuple):
     source: str
     keep_going: bool
     user: str = ""
+    folders: tuple[str, ...] = ()
 
 
 def _recurring(record: RunRecord) -> Recurring:

@@ -7,6 +7,7 @@ may be slightly older. Log entries are appended in batches, one batch per `(run,
 """
 
 from enum import Enum
+from typing import NamedTuple
 
 from meshflow.ids import NO_NODE, NodeId, RunId
 from meshflow.protocol.call_facts import CallFacts, ResourceHold
@@ -120,6 +121,18 @@ class Schedule(Struct, tag=76):
     """Whether a run starts before the previous one has ended. If not, its time counts as missed."""
     watch: FolderWatch | None = None
     """If it is set, there are no times, and `cron` is empty."""
+    revision: int = 0
+    """It grows with each update of the code."""
+
+
+class ScheduleCode(NamedTuple):
+    """The fields of a schedule's record that an update of its code replaces."""
+
+    schedule: Schedule
+    snapshot: str
+    source: str
+    folders: tuple[str, ...]
+    arguments: dict[str, object]
 
 
 class RunRecord(Struct, tag=69):
@@ -185,6 +198,9 @@ class RunRecord(Struct, tag=69):
     """With `reason`, the outcome (`outcome_adapter.read_outcome`)."""
     _stop_facts: RecordedFacts | None = None
     """With `stop_reason`, why a dag run must end early (`outcome_adapter.read_stop`)."""
+    folders: tuple[str, ...] = ()
+    """The folder in which the workflow run was submitted, and that of its script if it is another one
+    (`session/runs/project_runs.py`); empty: an earlier version has stored the run."""
 
 
 class Claimed(Struct, tag=60):

@@ -12,7 +12,7 @@ from enum import IntEnum
 
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.outcomes import RecordedFacts
-from meshflow.protocol.records import Batch, RunRecord, State, Stop
+from meshflow.protocol.records import Batch, RunRecord, ScheduleCode, State, Stop
 from meshflow.protocol.structs import Struct
 
 
@@ -72,6 +72,8 @@ class ListRuns(Struct, tag=92):
     be combined with a `limit`."""
     begins: str | None = None
     """Only runs whose id begins with this text."""
+    folders: tuple[str, ...] | None = None
+    """Runs that have none of these among their `folders` are left out, but a store may return some of them."""
 
 
 class UpdateRun(Struct, tag=93):
@@ -88,6 +90,8 @@ class UpdateRun(Struct, tag=93):
     total: int | None = None
     done: int | None = None
     facts: RecordedFacts | None = None
+    code: ScheduleCode | None = None
+    """Only for a schedule. Stores of earlier versions ignore it."""
 
 
 class AskStop(Struct, tag=94):

@@ -224,6 +224,7 @@ class MemoryStore:
             and (request.workflow is None or record.workflow == request.workflow)
             and (request.before is None or record.created_at < request.before)
             and (request.begins is None or record.run.startswith(request.begins))
+            and (request.folders is None or any(each in record.folders for each in request.folders))
             and not is_waiting(record.start_at, record.stop.value, record.owner, request.starts_before)
         ]
         found.sort(key=lambda record: (record.created_at, record.run), reverse=True)
@@ -244,6 +245,7 @@ class MemoryStore:
             total=record.total if request.total is None else request.total,
             done=record.done if request.done is None else request.done,
             _facts=record._facts if request.facts is None else request.facts,
+            **({} if request.code is None else request.code._asdict()),
         )
         return True
 

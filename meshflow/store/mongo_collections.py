@@ -43,6 +43,7 @@ _INDEXES: dict[str, Sequence[Sequence[tuple[str, int]]]] = {
         [("state", 1), ("created_at", -1)],
         [("parent", 1), ("created_at", -1), ("_id", -1)],
         [("workflow", 1), ("created_at", -1), ("_id", -1)],
+        [("folders", 1), ("created_at", -1), ("_id", -1)],
     ],
     "fs.files": [[("workflow_id", 1)]],
 }

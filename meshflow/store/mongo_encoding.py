@@ -149,6 +149,8 @@ def encode_run(record: RunRecord) -> Bson:
     doc |= {name: getattr(record, name) for name in ("workflow", "parent", "created_at", "start_at", *PROGRESS)}
     doc |= {"state": record.state.value, "stop": record.stop.value}
     doc |= {name: escape_surrogates(doc[name]) for name in ("name", "reason", "stop_reason")}
+    if record.folders:
+        doc["folders"] = [*map(escape_surrogates, record.folders)]
     return doc | {"created": wire.encode(as_stored(record))}
 
 

@@ -167,7 +167,7 @@ class MongoRequests:
             match request:
                 case Append(batch) if len(data := wire.encode(batch, is_sound=True)) <= _INLINE_BYTES:
                     return Write("log", "insert", {}, self._entry(batch, data))
-                case UpdateRun():
+                case UpdateRun(code=None):
                     return Write("runs", "update", *_run_update(request, request.started_at))
                 case CreateDocument() | SetFields() | ExtendField():
                     return self.documents.plain_write(request)
@@ -307,6 +307,8 @@ class MongoRequests:
             conditions.append({"$or": [*is_due, {"stop": {"$ne": Stop.NONE.value}}, {"owner": {"$ne": None}}]})
         if request.begins is not None:
             conditions.append({"_id": {"$gte": request.begins, "$lt": request.begins + chr(sys.maxunicode)}})
+        if request.folders is not None:
+            conditions.append({"folders": {"$in": [*map(escape_surrogates, request.folders)]}})
         for name, wanted in (("parent", request.parent), ("workflow", request.workflow)):
             if wanted is not None:
                 conditions.append({name: wanted})
@@ -317,6 +319,11 @@ class MongoRequests:
         return tuple(decode_run(doc) for doc in found)
 
     def _update(self, request: UpdateRun) -> bool:
+        if request.code is not None and (doc := self._runs.read({"_id": request.run}, ["created"])):
+            query, update = _run_update(request, None)
+            record = replace(wire.decode(RunRecord, doc["created"]), **request.code._asdict())
+            update["$set"]["created"] = wire.encode(record)
+            return self._runs.update(query, update)
         is_started = request.started_at is not None and self._runs.update(*_run_update(request, request.started_at))
         return is_started or self._runs.update(*_run_update(request, None))
 

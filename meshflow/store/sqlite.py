@@ -426,6 +426,9 @@ class _Session(Statements):
         if request.begins is not None:
             conditions.append("run >= ? AND run < ?")
             parameters += [request.begins, request.begins + chr(sys.maxunicode)]
+        if request.folders is not None:  # They have no column. With its length before it, a text matches only itself.
+            conditions.append(f"({' OR '.join(['instr(created, ?)'] * len(request.folders)) or 'FALSE'})")
+            parameters += map(wire.encode_value, request.folders)
         where = f"WHERE {' AND '.join(conditions)} " if conditions else ""
         parameters.append(-1 if request.limit is None else request.limit)
         found = self._records(f"{where}ORDER BY {order} DESC, run DESC LIMIT ?", parameters)
@@ -445,6 +448,8 @@ class _Session(Statements):
         )
         if is_changed and request.facts is not None:
             self._set_encoded(request.run, _facts=request.facts)
+        if is_changed and request.code is not None:
+            self._set_encoded(request.run, **request.code._asdict())
         return is_changed
 
     def _set_encoded(self, run: RunId, **fields: object) -> None:

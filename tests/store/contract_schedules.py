@@ -2,8 +2,9 @@
 
 from meshflow.ids import RunId
 from meshflow.protocol.catalog import SCHEDULES, as_schedule
-from meshflow.protocol.records import Missed, Schedule, State
+from meshflow.protocol.records import Missed, Schedule, ScheduleCode, State
 from meshflow.protocol.requests import CreateScheduled, ListRuns, LoadRun, RemoveRun, UpdateRun
+from meshflow.protocol.structs import replace
 from meshflow.store.base import Store
 from tests.store.contract_base import OTHER, RUN, ContractPart, ask, create, end, load, record, sweep
 
@@ -58,3 +59,19 @@ class ScheduleContract(ContractPart):
         assert ask(store, UpdateRun(RUN, 150, State.STOPPED)) is True
         assert ask(store, UpdateRun(RUN, 149, State.COMPLETED)) is False
         assert (load(store).state, load(store).epoch) == (State.STOPPED, 150)
+
+    def test_update_replaces_code_of_schedule(self, store: Store) -> None:
+        add_schedule(store)
+        before = load(store)
+        code = ScheduleCode(replace(DAILY, revision=1), "snapshot", "/p/flow.py", ("/p",), {"count": 2})
+        assert ask(store, UpdateRun(RUN, 99, code=code)) is False
+        assert load(store) == before
+        assert ask(store, UpdateRun(RUN, 100, code=code)) is True
+        assert load(store) == replace(before, **code._asdict())
+
+    def test_runs_are_listed_by_folder(self, store: Store) -> None:
+        assert ask(store, create(RUN, folders=("/p/thesis", "/p/thesis/workflow"), created_at=1.0))
+        assert ask(store, create(OTHER, folders=("/p/thesis2",), created_at=2.0))
+        assert ask(store, create(THIRD, created_at=3.0))
+        assert ask(store, ListRuns(folders=("/p", "/p/thesis"), limit=1)) == (load(store),)
+        assert ask(store, ListRuns(folders=("/p",))) == ()

@@ -28,7 +28,7 @@ REFERENCE_HELP = """\
 How to name a RUN:
 
   65a1f0        the beginning of an id, if only one run has it
-  @last         the newest run
+  @last         the newest run of this project
   simple        the newest run of this workflow (for stop and cancel: all its open runs)
 
 How to name a node: its name, or the beginning of its id.

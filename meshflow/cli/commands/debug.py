@@ -7,6 +7,7 @@ import click
 
 from meshflow.cli.base import command, hint, is_terminal, mesh_options, open_reader
 from meshflow.cli.completion import runs, tasks
+from meshflow.cli.named_runs import named_run
 from meshflow.client.exit_codes import ExitCode
 from meshflow.views.references import LAST
 
@@ -36,7 +37,7 @@ def debug(ctx: click.Context, /, reference: str, task: str | None, **options: bo
     if task is None and "/" in reference:  # As for `explain`.
         reference, _, task = reference.partition("/")
     with open_reader() as client:
-        code = debug_here(client.run(reference), task or None, **options)
+        code = debug_here(named_run(client, reference), task or None, **options)
     if left_threads():
         exit_soon(code)
     ctx.exit(code)

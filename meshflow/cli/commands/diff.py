@@ -7,16 +7,19 @@ import click
 
 from meshflow.cli.base import command, echo, hint, load_config, mesh_options, open_reader, output_option
 from meshflow.cli.completion import runs
+from meshflow.cli.named_runs import named_run
 from meshflow.cli.output import colored, local_time, one_line, print_json, seconds, table
 from meshflow.client.documents import Document, document, run_document
 from meshflow.labels import without_secrets
 from meshflow.passwords import HIDDEN, hide_passwords, without_passwords
+from meshflow.protocol.records import RunRecord
+from meshflow.protocol.requests import ListRuns
+from meshflow.protocol.structs import replace
 from meshflow.views.references import LAST, NotFound
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
     from meshflow.client.run_diff import RunDiff
-    from meshflow.protocol.records import RunRecord
     from meshflow.views.value_diff import Difference
 
 _SECTIONS = ("arguments", "code", "packages", "inputs", "tasks", "results", "outputs")
@@ -41,8 +44,8 @@ def diff(first: str, second: str | None, shows_all: bool, output: str) -> None:
 
     config = load_config()
     with open_reader(config) as client:
-        named = client.run(first).record
-        pair = (_previous(client, named), named) if second is None else (named, client.run(second).record)
+        named = named_run(client, first).record
+        pair = (_previous(client, named), named) if second is None else (named, named_run(client, second).record)
         if pair[0].run == pair[1].run:
             hint(f"note: both name the same run; to compare it with the one before: meshflow diff {named.run}")
         found = diff_runs(client, *pair)
@@ -65,9 +68,13 @@ def diff(first: str, second: str | None, shows_all: bool, output: str) -> None:
         _echo([f"  {one_line(hide_passwords(each))}" for each in found.not_compared], None)
 
 
-def _previous(client: "Client", record: "RunRecord") -> "RunRecord":
+def _previous(client: "Client", record: RunRecord) -> RunRecord:
     from meshflow.client.run_search import RunSearch
 
+    request = ListRuns(workflows_only=True, workflow=record.workflow, limit=1, before=record.created_at)
+    match client.ask(replace(request, folders=record.folders[:1])):
+        case (RunRecord() as of_project,):
+            return of_project
     found = RunSearch(client, workflow=record.workflow, before=record.created_at).first(1)
     if not found:
         raise NotFound(f"no run of {record.workflow!r} is older than {record.run}", "name two runs: meshflow diff A B")
@@ -119,7 +126,7 @@ def _echo(lines: Sequence[str], count: int | None) -> None:
         echo(f"  and {len(lines) - count:,} more lines: --all")
 
 
-def _show_times(pair: Sequence["RunRecord"], found: "RunDiff", count: int | None) -> None:
+def _show_times(pair: Sequence[RunRecord], found: "RunDiff", count: int | None) -> None:
     whole = [each.ended_at - each.started_at if each.ended_at and each.started_at else None for each in pair]
     rows = [("the run", whole[0], whole[1]), *found.times[:count]]
     click.echo()

@@ -6,6 +6,7 @@ import click
 
 from meshflow.cli.base import command, echo, hint, mesh_options, open_client, output_option
 from meshflow.cli.completion import runs
+from meshflow.cli.named_runs import named_run
 from meshflow.cli.output import colored, print_json, seconds
 from meshflow.client.documents import event_document, listing
 from meshflow.queue.models import JobEvent
@@ -27,7 +28,7 @@ def events(run: str | None, follow: bool, job_type: str | None, output: str) -> 
             hint("events of all runs from now on; Ctrl-C ends this")
             stream = client.events()
         else:
-            stream = client.run(run).events(follow=follow)
+            stream = named_run(client, run).events(follow=follow)
         wanted = (event for event in stream if job_type in (None, event.type))
         show_events(wanted, is_json=output == "json", is_stream=run is None or follow)
 

@@ -8,13 +8,13 @@ import click
 from meshflow.cli.base import (
     command,
     mesh_options,
-    named_run,
     open_reader,
     output_option,
     user_options,
 )
 from meshflow.cli.completion import runs
 from meshflow.cli.listings import show_reason, show_users
+from meshflow.cli.named_runs import named_run
 from meshflow.cli.output import print_json
 from meshflow.client.documents import document, reason_document, user_fields
 from meshflow.core.reasons import failures, of_store

@@ -6,6 +6,7 @@ import click
 
 from meshflow.cli.base import command, hint, mesh_options, open_reader, output_option
 from meshflow.cli.completion import runs
+from meshflow.cli.named_runs import named_run
 from meshflow.cli.output import print_json, table
 from meshflow.client.documents import document, listing, size
 from meshflow.views.references import LAST
@@ -19,7 +20,7 @@ from meshflow.views.references import LAST
 def files(run: str, to: str | None, output: str) -> None:
     """List the files that the steps of RUN have made on volumes, with their places and sizes."""
     with open_reader() as client:
-        found = client.run(run).files()
+        found = named_run(client, run).files()
         if to is not None:
             from meshflow.session.runs.file_copies import copy_files
 

@@ -11,6 +11,7 @@ import click
 from meshflow.cli.arguments import params_files, params_option
 from meshflow.cli.base import command, echo, load_config, mesh_options, open_reader
 from meshflow.cli.completion import workflows_and_runs
+from meshflow.cli.named_runs import named_run
 from meshflow.cli.output import STATE_COLORS, cells, colored, padded
 from meshflow.cli.submission import load_submission
 from meshflow.config.config import Config
@@ -74,7 +75,7 @@ def _drawings(config: Config, reference: str, pairs: Sequence[str]) -> dict[str,
             raise
         try:
             with open_reader(config) as client:
-                dags = client.run(reference).view().dags.values()
+                dags = named_run(client, reference).view().dags.values()
         except (NotFound, NoMesh):
             if len(reference) < _MIN_ID_CHARS and not reference.startswith("@"):
                 raise missing from None

@@ -12,6 +12,7 @@ import click
 from meshflow.cli.base import command, echo, hint, mesh_options, open_client, open_reader, output_option
 from meshflow.cli.completion import runs
 from meshflow.cli.follow import progress_of
+from meshflow.cli.named_runs import named_run
 from meshflow.cli.output import colored, print_json
 from meshflow.client.documents import event_document, line_document, listing
 from meshflow.client.exit_codes import exit_code_for_state
@@ -55,7 +56,7 @@ def logs(
     run, _, named = reference.partition("/")
     task = task or named or None
     with open_client() if follow else open_reader() as client:
-        handle = client.run(run)
+        handle = named_run(client, run)
         if errors:
             _show_errors(handle, task, attempt, output)
             return

@@ -6,13 +6,13 @@ from meshflow.cli.base import (
     command,
     echo,
     mesh_options,
-    named_runs,
     open_controller,
     output_option,
     user_options,
     yes_option,
 )
 from meshflow.cli.completion import runs
+from meshflow.cli.named_runs import named_runs
 from meshflow.cli.other_users import confirm_runs
 from meshflow.cli.output import print_json
 from meshflow.client.documents import document, listing

@@ -6,6 +6,7 @@ import click
 
 from meshflow.cli.base import command, hint, mesh_options, open_reader
 from meshflow.cli.completion import runs
+from meshflow.cli.named_runs import named_run
 from meshflow.views.references import LAST
 
 
@@ -28,7 +29,7 @@ def report(run: str, output_file: Path | None) -> None:
     from meshflow.web.report import report as written
 
     with open_reader() as client:
-        handle = client.run(run)
+        handle = named_run(client, run)
         text = written(client, handle)
         file = output_file or Path(file_name(handle))
         if not handle.state.is_final:

@@ -11,6 +11,7 @@ import click
 from meshflow.cli.arguments import file_option
 from meshflow.cli.base import command, hint, mesh_options, open_reader, output_option
 from meshflow.cli.completion import runs, tasks
+from meshflow.cli.named_runs import named_run
 from meshflow.cli.output import print_json
 from meshflow.cli.results import list_names, print_result, result_document, rows_document, write_result
 from meshflow.client.documents import document
@@ -50,7 +51,7 @@ def result(
     name, _, task = reference.partition("/")
     task = "/".join(filter(None, (task, named)))
     with open_reader() as client:
-        run = client.run(name)
+        run = named_run(client, name)
         if not task and not run.state.is_final:
             if client.mesh.is_offline:
                 raise NoMesh(f"no mesh found, so run {run.id} cannot end", "start its nodes: meshflow up")

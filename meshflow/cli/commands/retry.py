@@ -16,6 +16,7 @@ from meshflow.cli.arguments import (
 from meshflow.cli.base import command, hint, load_config, mesh_options, open_client, output_option
 from meshflow.cli.completion import runs
 from meshflow.cli.follow import show_accepted, waiting_options
+from meshflow.cli.named_runs import run_to_change
 from meshflow.cli.output import print_json
 from meshflow.views.references import LAST
 
@@ -66,7 +67,7 @@ def retry(
     given = {name: value for name in FOREGROUND_OPTIONS if (value := options.pop(name)) not in (None, (), [])}
     with ExitStack() as opened:
         client = opened.enter_context(Client(config, offline=True))
-        old = client.run(reference).record
+        old = run_to_change(client, reference)
 
         def plan(client: Client) -> PlannedRetry | None:
             """Print the plan. Returns it, unless this is a dry run."""

@@ -24,6 +24,7 @@ from meshflow.client.documents import listing, run_document
 from meshflow.config.durations import seconds_of
 from meshflow.config.moments import moment
 from meshflow.passwords import hide_passwords
+from meshflow.session.runs.project_runs import with_known_folders
 from meshflow.session.runs.summary import Summaries
 
 if TYPE_CHECKING:
@@ -87,7 +88,7 @@ def runs(
         )
         found = search.first(limit + 1 if limit else None)
         listed = found[: limit or None]
-        records = client.with_current_counts([each.record for each in listed])
+        records = with_known_folders(client, client.with_current_counts([each.record for each in listed]))
         is_any_open = any(not record.state.is_final for record in records)
         summaries = Summaries(client).of_records(records, client.nodes() if is_any_open else ())
         if output == "json":

@@ -8,11 +8,11 @@ from meshflow.cli.base import (
     hint,
     load_config,
     mesh_options,
-    named_runs,
     output_option,
     user_options,
 )
 from meshflow.cli.completion import runs
+from meshflow.cli.named_runs import named_runs
 from meshflow.cli.output import print_json
 from meshflow.client.documents import delivery_document
 from meshflow.views.references import Ambiguous

@@ -14,7 +14,6 @@ from meshflow.cli.base import (
     echo,
     load_config,
     mesh_options,
-    named_run,
     open_client,
     open_reader,
     output_option,
@@ -31,6 +30,7 @@ from meshflow.cli.listings import (
     show_reason,
     show_users,
 )
+from meshflow.cli.named_runs import named_run
 from meshflow.cli.output import colored, local_time, print_json, print_view, seconds, table, terminal_width
 from meshflow.client.documents import (
     calls_document,

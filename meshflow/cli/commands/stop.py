@@ -10,7 +10,6 @@ from meshflow.cli.base import (
     echo,
     is_terminal,
     mesh_options,
-    named_runs,
     open_controller,
     output_option,
     selected_user,
@@ -18,6 +17,7 @@ from meshflow.cli.base import (
     yes_option,
 )
 from meshflow.cli.completion import runs, runs_and_nodes
+from meshflow.cli.named_runs import named_runs
 from meshflow.cli.other_users import confirm_drain, confirm_runs
 from meshflow.cli.output import print_json
 from meshflow.client.documents import Document, document, listing

@@ -10,6 +10,7 @@ import click
 
 from meshflow.cli.base import command, hint, mesh_options, open_reader
 from meshflow.cli.completion import runs
+from meshflow.cli.named_runs import named_run
 from meshflow.cli.output import cells, one_line, padded, seconds, terminal_width
 from meshflow.strict_json import dumps
 from meshflow.views.references import LAST
@@ -42,7 +43,7 @@ _NUMBERED = re.compile(r"(:\d+|\[\d+\])$")
 def timeline(run: str, form: str, limit: int, output_file: IO[str]) -> None:
     """Show when the tasks of RUN ran, and on which node. Of many tasks, the longest are shown."""
     with open_reader() as client:
-        view = client.run(run).view()
+        view = named_run(client, run).view()
     spans, with_dags = spans_in(view, time.time()), len(view.dags) > 1
     if form == "trace":
         click.echo(dumps(trace(spans), ascii_only=True), file=output_file)

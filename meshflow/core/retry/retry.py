@@ -792,6 +792,7 @@ class Retry:
             trace="" if self._revision is None else source.trace,
             keep_going=self._old.keep_going,
             user=self._user,
+            folders=self._old.folders or source.folders,
         )
         yield from self._ask(CreateRun(record, {}, self._document))
         return record

@@ -21,6 +21,7 @@ from meshflow.protocol.graph import WorkflowSpec
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import CreateRun, Pickled, PutBlob, Refused, Request
 from meshflow.session.connection.mesh import NoMesh
+from meshflow.session.runs.project_runs import folders_of
 from meshflow.session.runs.tracing import current_traceparent
 from meshflow.sources.snapshot import Snapshot
 
@@ -68,6 +69,7 @@ def creation_requests(
         trace=current_traceparent(),
         keep_going=keep_going,
         user=user,
+        folders=folders_of(spec, submission.source),
     )
     meta = {"name": spec.name, "queue": spec.queue, "start_time": instant(wall_at)}
     document: dict[str, object] = {"meta": meta, "data": submission.arguments}
