@@ -454,6 +454,7 @@ def plan_document(plan: "Plan") -> Document:
         overlaps=plan.schedule.overlaps,
         arguments=redacted_arguments(plan.arguments),
         is_paused=plan.is_paused,
+        outdated_files=[*plan.outdated_files],
         next_at=instant(plan.next_at),
         last_run=None if plan.last is None else plan.last.run,
         last_state=None if plan.last is None else plan.last.state.value,

@@ -30,6 +30,7 @@ from meshflow.interpreter import library_settings, misfit
 from meshflow.interpreter.installed_packages import software_for
 from meshflow.interpreter.process_environment import REMOVED, is_package_importing
 from meshflow.interpreter.variable_reads import replay_variables
+from meshflow.models import task_notes
 from meshflow.models.action import Action
 from meshflow.models.dag import Dag
 from meshflow.models.datastore import DataStoreDocument
@@ -48,6 +49,7 @@ from meshflow.processes.runner.import_log import ImportLog
 from meshflow.protocol import catalog, wire
 from meshflow.protocol.catalog import DEFINITIONS
 from meshflow.protocol.graph import LOADER, WorkflowSpec
+from meshflow.protocol.outcomes import Note, Topic
 from meshflow.protocol.parts import DATA
 from meshflow.protocol.profile import Profile, profile_of
 from meshflow.protocol.requests import Answer, GetBlob, PutBlob, Refused, Request, SetFields
@@ -56,6 +58,7 @@ from meshflow.session.connection.mesh import Mesh, NoMesh
 from meshflow.session.connection.task_slot import is_task_process
 from meshflow.session.runs.data import save_data
 from meshflow.session.runs.placement import placed_like
+from meshflow.session.runs.saved_code import edited_files, file_names, saved_files
 from meshflow.session.runs.session import Session
 from meshflow.sources import importer, profiling
 from meshflow.sources.script import current_folder
@@ -179,6 +182,7 @@ class LoadTask(BaseTask, ABC):
         if not os.path.isdir(self._folder):
             print(f"{self._folder}, where the schedule was added, is not on this host", file=sys.stderr)
         self.row = {name: store.get(name) for name in self.row}
+        self._note_outdated_code()
         reads = ReadCheck(self._folder)
         with working_in(self._folder), replay_variables(self._variables), packing_with(self._environments):
             try:
@@ -200,6 +204,21 @@ class LoadTask(BaseTask, ABC):
                 if signal.is_stopped:
                     raise
                 time.sleep(_RETRY_DELAY_S)
+
+    @property
+    def shell_variables(self) -> dict[str, str]:
+        """The variables that the code has read from the shell of `schedule add`."""
+        return {name: text for name, text in self._variables.items() if text is not None}
+
+    def _note_outdated_code(self) -> None:
+        with observer.paused():
+            edited = edited_files(saved_files(self._saved_snapshot()))
+        for name in file_names(edited, self._folder):
+            task_notes.add(Note(Topic.OUTDATED_CODE, name))
+
+    def _saved_snapshot(self) -> Snapshot | None:
+        """The files that the schedule has copied from its project."""
+        return None
 
     @abstractmethod
     def _pack(self) -> Submission:
@@ -285,6 +304,9 @@ class LoadFunction(LoadTask):
         snapshot = recipe.code.snapshot and replace(recipe.code.snapshot, pinned=None)
         self._code = pickler.dumps(tuple(recipe.code._replace(snapshot=snapshot, settings=dict(recipe.code.settings))))
 
+    def _saved_snapshot(self) -> Snapshot | None:
+        return CodeSource(*pickler.loads(self._code)).snapshot
+
     def _pack(self) -> Submission:
         workflow = Workflow.from_function(self._function, clear_data_store=self._clears)
         code = CodeSource(*pickler.loads(self._code))
@@ -330,6 +352,9 @@ class LoadScript(LoadTask):
         return replace(
             profile, modules=(*modules, _WARM_UP), variables=variables, folder=os.fsencode(self._folder), kind=kind
         )
+
+    def _saved_snapshot(self) -> Snapshot | None:
+        return self._snapshot
 
     def _pack(self) -> Submission:
         observer.end()  # A retry needs no record, because it either keeps the definitions or makes them itself.

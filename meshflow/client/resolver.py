@@ -148,7 +148,7 @@ def prepare(
     """A packed workflow, ready to be sent. A flow always keeps its data.
 
     Args:
-        deferred: as in `pack`.
+        deferred: the placeholders of a watch; as in `pack`, if the workflow takes them.
         on_load: is called with the workflow of a script, before it is packed.
         connect: gives a connection, if the workflow can only be a registered one. None: it is not found.
 
@@ -162,13 +162,13 @@ def prepare(
             case Script():
                 loaded = load_script(source, config, arguments, queue=queue, keep_data=keep_data)
                 on_load(loaded)
-                packed = pack(loaded, warm=warm, deferred=deferred)
+                packed = pack(loaded, warm=warm, deferred=_deferred_for(loaded, deferred))
             case Function(function):
                 check_not_importing(function.function.__code__.co_filename)
                 loaded = Workflow.from_function(function, queue=queue, clear_data_store=not keep_data)
-                packed = pack(loaded, arguments, warm=warm, deferred=deferred)
+                packed = pack(loaded, arguments, warm=warm, deferred=_deferred_for(loaded, deferred))
             case Loaded(loaded):
-                packed = pack(loaded, arguments, warm=warm, deferred=deferred)
+                packed = pack(loaded, arguments, warm=warm, deferred=_deferred_for(loaded, deferred))
             case _ if deferred:
                 raise UsageError(
                     f"a watch needs a Python script or function, and {str(workflow)!r} is neither; a program can "
@@ -191,6 +191,14 @@ def find_and_pack(
 ) -> Submission:
     """`prepare` with the settings and the connection of a client."""
     return prepare(client.config, workflow, arguments, connect=lambda: nullcontext(client), **options)
+
+
+def _deferred_for(workflow: Workflow, placeholders: Sequence[str]) -> Sequence[str]:
+    if not placeholders:
+        return ()
+    from meshflow.client.placeholders import as_arguments  # Only watches need it.
+
+    return as_arguments(workflow, placeholders)
 
 
 def _refuse_warm(workflow: Reference, warm: bool) -> None:

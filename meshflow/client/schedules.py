@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from meshflow.client.load_task import with_loader
+from meshflow.client.placeholders import as_arguments
 from meshflow.client.resolver import find_and_pack
 from meshflow.client.watches import MAX_PARALLEL, QUIET_S, existing_runs, make_watch, row_names
 from meshflow.config.cron import CronCalendar, check_steps, find_zone
@@ -27,7 +28,9 @@ from meshflow.core.upkeep.schedules import last_run
 from meshflow.core.upkeep.watches import EXISTING, STATUS, reason_of
 from meshflow.errors import StoreUnavailable, UsageError
 from meshflow.ids import RunId, matches_user, new_run_id
-from meshflow.interpreter.variable_reads import record_variable_reads
+from meshflow.interpreter.variable_reads import record_variable_reads, replay_variables
+from meshflow.models.workflow import Workflow
+from meshflow.packing.relative_paths import working_in
 from meshflow.protocol import catalog, wire
 from meshflow.protocol.catalog import SCHEDULES, Entry, Recurring, as_schedule
 from meshflow.protocol.graph import Placement
@@ -47,12 +50,14 @@ from meshflow.session.runs.creation import creation_requests, save_code
 from meshflow.session.runs.folders import with_folders, with_loader_folders
 from meshflow.session.runs.gc import sweep
 from meshflow.session.runs.placement import check_placement, placed
+from meshflow.session.runs.saved_code import note_saved_files, outdated_files
 from meshflow.sources.script import current_folder
 from meshflow.views.references import Ambiguous, NotFound
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
-    from meshflow.models.workflow import Workflow
+    from meshflow.client.resolver import Reference
+    from meshflow.client.schedule_update import ScheduleUpdate
     from meshflow.models.workflow_function import WorkflowFunction
     from meshflow.packing.submission import Submission
 
@@ -82,6 +87,8 @@ class Plan(Struct):
     """For a watch that was just added: the number of files that were there before it."""
     user: str = ""
     """Who has added the schedule, as `account@host`; empty: unknown."""
+    outdated_files: tuple[str, ...] = ()
+    """The files of this host that were edited since the schedule has saved them; see `Schedules.update`."""
 
     @property
     def files(self) -> str | None:
@@ -184,7 +191,8 @@ class Schedules:
         environment: str | None = None,
     ) -> Plan:
         """Run a workflow once for each complete file that fits a pattern, such as `/data/raw/$sample.h5`. The
-        placeholders become arguments of the run. A node that serves `queue` looks at the folder.
+        placeholders become arguments of the run. If the workflow takes none of them, or the pattern has only stars, one
+        run serves all files that are complete. A node that serves `queue` looks at the folder.
 
         Args:
             ready: A file is complete when this marker is beside it, such as `$sample.done`.
@@ -194,7 +202,7 @@ class Schedules:
 
         Raises:
             UsageError: the pattern or an option is invalid, or the folder cannot be read.
-            WorkflowArgumentError: a placeholder is no parameter of the workflow.
+            WorkflowArgumentError: a placeholder is misspelt, or the workflow takes only some of them.
             Others: as `add`.
         """
         watch = make_watch(files, ready, quiet_for, max_parallel)
@@ -217,14 +225,15 @@ class Schedules:
         pool: str | None = None,
     ) -> Plan:
         """The same for a workflow that was packed without the arguments from the names of files."""
-        names, id = row_names(watch), new_run_id(random.SystemRandom())
+        id = new_run_id(random.SystemRandom())
+        names = _row_arguments(watch, submission)
+        watch = replace(watch, is_batched=not names)
         if twice := [name for name in names if submission.recipe and name in submission.recipe.arguments]:
             raise UsageError(f"{twice[0]!r} comes from the name of each file, so it cannot be given too")
         submission = self._with_loader(submission, here, pool, variables, names)
-        arguments = {name: value for name, value in submission.arguments.items() if name not in names}
         schedule, there = Schedule("", "UTC", tuple(submission.dags), watch=watch), existing_runs(id, watch)
         notes = [] if existing else [PutBlob(id, EXISTING, "\n".join(there).encode())]
-        entry = self._create(id, dataclasses.replace(submission, arguments=arguments), schedule, keep_going, notes)
+        entry = self._create(id, submission, schedule, keep_going, notes)
         return replace(_plan(entry, None), existing_count=len(there))
 
     def _with_loader(
@@ -240,7 +249,9 @@ class Schedules:
         submission = with_folders(submission, self._client.mesh)
         queues = {task.queue for dag in submission.dags.values() for task in dag.spec.tasks}
         submission = placed(with_loader(submission, variables or {}, deferred), placement)
-        return with_loader_folders(submission, self._client.mesh, placement.folder, queues)
+        submission = with_loader_folders(submission, self._client.mesh, placement.folder, queues)
+        arguments = {name: value for name, value in submission.arguments.items() if name not in deferred}
+        return dataclasses.replace(submission, arguments=arguments)
 
     def _create(
         self, id: RunId, submission: "Submission", schedule: Schedule, keep_going: bool, first: Sequence[Request] = ()
@@ -252,7 +263,7 @@ class Schedules:
         self._client.mesh.connect()  # Without a node, nothing was stored, and the error need not mention the schedule.
         save_code(self._client, submission)
         try:
-            for request in (*first, *requests):
+            for request in (*first, note_saved_files(id, submission.snapshot), *requests):
                 answer = self._client.ask(
                     replace(request, record=record) if isinstance(request, CreateRun) else request
                 )
@@ -262,6 +273,56 @@ class Schedules:
             problem.message += "; whether the schedule was kept is not known, so look first: meshflow schedule list"
             raise
         return SCHEDULES.read(record)[0]
+
+    def update(self, reference: str, workflow: "str | Path | Workflow | WorkflowFunction[...] | None" = None) -> Plan:
+        """Give a schedule the current code of its workflow. It keeps its id, arguments, variables and options, and a
+        watch starts no runs for the files that it has seen. Runs that have started keep their code.
+
+        Args:
+            workflow: The new version of the workflow; None: the script from which the schedule was added.
+
+        Raises:
+            UsageError: there is no such script, the workflow has another name, or nodes of an earlier version would
+                keep the old code.
+            Others: as `remove` and `add`.
+        """
+        from meshflow.client.schedule_update import ScheduleUpdate  # It imports most of a retry.
+
+        entry = self._find(reference)
+        update = ScheduleUpdate(self._client, entry)
+        if isinstance(workflow, str | Path) and os.path.isfile(workflow):
+            workflow = Path(workflow).absolute()
+        submission = self._repacked(entry, update, update.script() if workflow is None else workflow)
+        record, _ = creation_requests(submission, entry.id, time.time())
+        update.store(submission, replace(record, arguments=_fixed_arguments(record.arguments, submission)))
+        return self._plans([self._find(entry.id)])[0]
+
+    def _repacked(self, entry: Entry[Recurring], update: "ScheduleUpdate", workflow: "Reference") -> "Submission":
+        """The workflow, packed with all that the schedule was added with."""
+        spec = update.spec
+        watch = entry.value.schedule.watch
+        placeholders = () if watch is None or watch.is_batched else row_names(watch)
+        placement = spec.placement or Placement("")
+        saved = update.variables()
+        with working_in(update.folder()):
+            with replay_variables(saved), record_variable_reads() as variables:
+                packed = find_and_pack(
+                    self._client,
+                    workflow,
+                    update.arguments(placeholders),
+                    queue=entry.value.queue,
+                    keep_data=not spec.clear_data_store,
+                    environment=spec.environment or None,
+                    deferred=placeholders,
+                )
+            if (packed.spec.name, packed.has_parts) != (entry.name, entry.value.has_parts):
+                raise UsageError(f"schedule {entry.id} runs another workflow than {packed.spec.name!r}; add a new one")
+            if watch is not None and placeholders and not _row_arguments(watch, packed):
+                raise UsageError(
+                    f"{entry.name!r} no longer takes {placeholders[0]!r}; remove the watch, and add it again"
+                )
+            packed = packed.with_spec(argument_sources=spec.argument_sources)
+            return self._with_loader(packed, placement.is_here, placement.pool, {**saved, **variables}, placeholders)
 
     def all(self) -> list[Plan]:
         """All schedules, the newest first."""
@@ -274,7 +335,10 @@ class Schedules:
         pairs = list(zip(entries, reports, strict=True))
         last = perform([LoadRun((status and status.last_run) or last_run(entry)) for entry, status in pairs])
         plans = [
-            _plan(entry, run if isinstance(run, RunRecord) else None, status)
+            replace(
+                _plan(entry, run if isinstance(run, RunRecord) else None, status),
+                outdated_files=outdated_files(self._client.mesh, entry),
+            )
             for (entry, status), run in zip(pairs, last, strict=True)
         ]
         return [plan if plan.last is None else replace(plan, last=self._newest_retry(plan.last)) for plan in plans]
@@ -339,6 +403,12 @@ class Schedules:
             listed = ", ".join(f"{entry.id} ({entry.name})" for entry in found)
             raise Ambiguous(f"{len(found)} schedules fit {reference!r}: {listed}; give more of the id")
         return found[0]
+
+
+def _row_arguments(watch: FolderWatch, submission: "Submission") -> Sequence[str]:
+    """The arguments that each run gets from the name of its file."""
+    workflow = submission.recipe and submission.recipe.workflow
+    return as_arguments(workflow, row_names(watch)) if isinstance(workflow, Workflow) else row_names(watch)
 
 
 def _fixed_arguments(arguments: dict[str, object], submission: "Submission") -> dict[str, object]:

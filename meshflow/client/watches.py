@@ -27,9 +27,9 @@ def make_watch(files: str | os.PathLike[str], ready: str | None, quiet_for: Dura
     """
     text = os.path.expanduser(os.fspath(files))
     pattern = Pattern(text)
-    if not any(pattern.wildcards):
+    if not pattern.wildcards:
         hint = "write $sample, not {sample}" if "{" in text else "the shell may have replaced it; use single quotes"
-        raise UsageError(f"{text!r} has no placeholder, as in '/data/raw/$sample.h5'; {hint}")
+        raise UsageError(f"{text!r} has no placeholder or star, as in '/data/raw/$sample.h5'; {hint}")
     depth = pattern.literals[0].count("/")
     folder = os.path.abspath(pattern.literals[0].rpartition("/")[0] + "/" * bool(depth))
     quiet_s = read("quiet_for", seconds, quiet_for)
@@ -60,7 +60,7 @@ def _check_marker(ready: str, names: Collection[str], folder: str) -> None:
 
 
 def row_names(watch: FolderWatch) -> tuple[str, ...]:
-    """The arguments that each run gets from the name of its file."""
+    """The placeholders of the pattern."""
     return tuple(dict.fromkeys(filter(None, Pattern(watch.pattern).wildcards)))
 
 

@@ -7,7 +7,6 @@ may be slightly older. Log entries are appended in batches, one batch per `(run,
 """
 
 from enum import Enum
-from typing import NamedTuple
 
 from meshflow.ids import NO_NODE, NodeId, RunId
 from meshflow.protocol.call_facts import CallFacts, ResourceHold
@@ -92,6 +91,8 @@ class FolderWatch(Struct, tag=79):
     """The maximum number of its runs that are open."""
     host: str
     """The host on which it was added."""
+    is_batched: bool = False
+    """Whether the runs get no arguments from the names. Then one run serves all files that are complete."""
 
 
 class WatchStatus(Struct, tag=85):
@@ -105,6 +106,8 @@ class WatchStatus(Struct, tag=85):
     queued_count: int = 0
     """The number of complete files that wait for the end of other runs."""
     last_run: RunId | None = None
+    follows_updates: bool = False
+    """Whether the watcher notices a new `Schedule.revision`; those of earlier versions do not."""
 
 
 class Schedule(Struct, tag=76):
@@ -123,16 +126,6 @@ class Schedule(Struct, tag=76):
     """If it is set, there are no times, and `cron` is empty."""
     revision: int = 0
     """It grows with each update of the code."""
-
-
-class ScheduleCode(NamedTuple):
-    """The fields of a schedule's record that an update of its code replaces."""
-
-    schedule: Schedule
-    snapshot: str
-    source: str
-    folders: tuple[str, ...]
-    arguments: dict[str, object]
 
 
 class RunRecord(Struct, tag=69):

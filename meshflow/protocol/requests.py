@@ -12,7 +12,7 @@ from enum import IntEnum
 
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.outcomes import RecordedFacts
-from meshflow.protocol.records import Batch, RunRecord, ScheduleCode, State, Stop
+from meshflow.protocol.records import Batch, RunRecord, State, Stop
 from meshflow.protocol.structs import Struct
 
 
@@ -90,8 +90,9 @@ class UpdateRun(Struct, tag=93):
     total: int | None = None
     done: int | None = None
     facts: RecordedFacts | None = None
-    code: ScheduleCode | None = None
-    """Only for a schedule. Stores of earlier versions ignore it."""
+    code: RunRecord | None = None
+    """For a schedule: a record whose `schedule`, `snapshot`, `source`, `folders` and `arguments` replace its own.
+    Stores of earlier versions ignore it."""
 
 
 class AskStop(Struct, tag=94):

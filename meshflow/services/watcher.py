@@ -5,7 +5,7 @@ It unpickles nothing: the first task of each run makes the dags for its file (`c
 """
 
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 from meshflow.core.upkeep.schedules import definition_keys, meta_of
 from meshflow.core.upkeep.watches import (
@@ -23,7 +23,7 @@ from meshflow.core.upkeep.watches import (
 from meshflow.errors import UsageError
 from meshflow.ids import RunId
 from meshflow.protocol import catalog, wire
-from meshflow.protocol.catalog import SCHEDULES, run_record
+from meshflow.protocol.catalog import SCHEDULES, Entry, Recurring, run_record
 from meshflow.protocol.member import Member
 from meshflow.protocol.messages import RunOpen
 from meshflow.protocol.records import WatchStatus
@@ -59,23 +59,29 @@ class Watcher:
 
     def __init__(self, mesh: Mesh, watch: RunId, node: str) -> None:
         self._mesh = mesh
-        loaded, data, existing, status = mesh.perform(
-            [catalog.load(watch), GetField(watch, "data", ""), GetBlob(watch, EXISTING), GetBlob(watch, STATUS)]
-        )
+        loaded, existing, status = mesh.perform([catalog.load(watch), GetBlob(watch, EXISTING), GetBlob(watch, STATUS)])
         entries = SCHEDULES.read(loaded)
         found = entries[0].value.schedule.watch if entries else None
-        if found is None or not isinstance(data, tuple):
+        if found is None:
             raise UsageError(f"there is no watch {watch}")
-        keys = definition_keys(entries[0])
-        blobs = mesh.perform([GetBlob(watch, key) for key in keys])
-        self._blobs = {key: blob for key, blob in zip(keys, blobs, strict=True) if isinstance(blob, bytes)}
-        self._entry, self._watch, self._data = entries[0], found, data[1]
+        self._watch = found
+        self._read_code(entries[0])
         self._existing = set(existing.decode().split()) if isinstance(existing, bytes) else set()
         self._folder, self._arrivals = WatchedFolder(found), Arrivals(found.quiet_s)
         self._last_run = wire.decode(WatchStatus, status).last_run if isinstance(status, bytes) else None
         self._status = WatchStatus(node, 0.0)
+
+    def _read_code(self, entry: Entry[Recurring]) -> None:
+        """Read what each run gets from this revision of the watch."""
+        keys = definition_keys(entry)
+        data, *blobs = self._mesh.perform([GetField(entry.id, "data", ""), *(GetBlob(entry.id, key) for key in keys)])
+        if not isinstance(data, tuple):
+            raise UsageError(f"there is no watch {entry.id}")
+        self._entry = entry
+        self._data = data[1]
+        self._blobs = {key: blob for key, blob in zip(keys, blobs, strict=True) if isinstance(blob, bytes)}
+        self._bound_folders = [*stored_folders(self._mesh, [entry.id])]
         self._may_overlap = False
-        self._bound_folders = [*stored_folders(mesh, [watch])]
 
     def turn(self) -> float:
         """Look at the folder, and start the runs that are due. Returns the seconds until the next turn."""
@@ -125,9 +131,17 @@ class Watcher:
         loaded, runs = self._mesh.perform(
             [catalog.load(watch), ListRuns(is_open=True, workflow=self._entry.value.workflow)]
         )
-        if not any(each.is_active for each in SCHEDULES.read(loaded)) or not isinstance(runs, tuple):
+        entry = next((each for each in SCHEDULES.read(loaded) if each.is_active), None)
+        if entry is None or not isinstance(runs, tuple):
             return 0
+        if entry.value.schedule.revision != self._entry.value.schedule.revision:
+            self._read_code(entry)
         own = [run for run in runs if run.scheduled_by == watch]
+        if self._watch.is_batched:
+            if own:
+                return len(names)
+            self._start_batch(names, files)
+            return 0
         limit = self._limit([run.run for run in own])
         keys = [*self._folder.row(names[0])]
         busy = {tuple(run.arguments.get(key) for key in keys) for run in own}
@@ -138,15 +152,33 @@ class Watcher:
             if (values := tuple(self._folder.row(name).values())) not in busy:  # The later run must end last.
                 busy.add(values)
                 chosen.append(name)
-        for name, last in self._without_done(chosen, files).items():  # Another watcher may have been faster.
+        for name, run, note in self._deliveries(chosen, files):
+            self._create_run(run, self._folder.row(name))
+            self._note_done(name, files[name].version, note)
+        return len(names) - len(chosen)
+
+    def _start_batch(self, names: Sequence[str], files: Mapping[str, Sighting]) -> None:
+        """Start one run for all these files."""
+        is_started = False
+        for name, run, note in [*self._deliveries(names, files)]:
+            # A run that exists already may be older than the other files, so the next file starts one.
+            is_started = is_started or self._create_run(run, {})
+            self._note_done(name, files[name].version, note)
+
+    def _deliveries(self, names: Sequence[str], files: Mapping[str, Sighting]) -> Iterator[tuple[str, RunId, PutBlob]]:
+        """Those of the files that need a run, each with the id of this run and the note that it is done."""
+        watch = self._entry.id
+        for name, last in self._without_done(names, files).items():  # Another watcher may have been faster.
             content = self._folder.content(name)
             if self._folder.is_unchanged(name, version := files[name].version):
                 first = run_for(watch, name, version)
                 run = first if last is None else last.next_run(content)
-                note = PutBlob(watch, done_key(first), bytes(Delivery(run, version.changed_ns, content)))
-                self._create_run(run, self._folder.row(name), note)
-                self._arrivals.note_done(name, version)
-        return len(names) - len(chosen)
+                yield name, run, PutBlob(watch, done_key(first), bytes(Delivery(run, version.changed_ns, content)))
+
+    def _note_done(self, name: str, version: Version, note: PutBlob) -> None:
+        if isinstance(answer := self._mesh.perform([note])[0], Refused):
+            raise UsageError(f"the store refuses the note about {name}: {answer.reason}")
+        self._arrivals.note_done(name, version)
 
     def _limit(self, open_runs: Sequence[RunId]) -> int:
         """The number of runs that may be open, by what the latest ones have told (`SHARED`)."""
@@ -155,19 +187,23 @@ class Watcher:
             self._may_overlap = not any(notes)
         return self._watch.max_parallel if self._may_overlap else 1
 
-    def _create_run(self, run: RunId, row: Mapping[str, str], note: PutBlob) -> None:
+    def _create_run(self, run: RunId, row: Mapping[str, str]) -> bool:
+        """Returns whether the run is new."""
         now = time.time()
         record = replace(run_record(self._entry, run, now), arguments={**self._entry.value.arguments, **row})
         document: dict[str, object] = {"meta": meta_of(record), "data": {**self._data, **row}}
-        for request in (CreateRun(record, self._blobs, document), note):
-            if isinstance(answer := self._mesh.perform([request])[0], Refused):
-                raise UsageError(f"the store refuses the run for {row}: {answer.reason}")
+        (answer,) = self._mesh.perform([CreateRun(record, self._blobs, document)])
+        if isinstance(answer, Refused):
+            raise UsageError(f"the store refuses the run for {row}: {answer.reason}")
         self._mesh.hint(RunOpen(run))
         self._last_run = run
+        return answer is True
 
     def _report(self, problem: str, growing_count: int, queued_count: int) -> None:
         last, now = self._status, time.time()
-        status = WatchStatus(last.node, last.at, problem, growing_count, queued_count, self._last_run)
+        status = WatchStatus(
+            last.node, last.at, problem, growing_count, queued_count, self._last_run, follows_updates=True
+        )
         if problem and problem != last.problem:
             print(problem, flush=True)
         if status != last or not 0 <= now - last.at < REPORT_S:

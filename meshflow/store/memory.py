@@ -62,6 +62,7 @@ from meshflow.store.rules import (
     LIST_BLOBS,
     MAX_TOKENS,
     VALUE_BLOBS,
+    code_fields,
     is_waiting,
     listed_keys,
     log_answer,
@@ -245,7 +246,7 @@ class MemoryStore:
             total=record.total if request.total is None else request.total,
             done=record.done if request.done is None else request.done,
             _facts=record._facts if request.facts is None else request.facts,
-            **({} if request.code is None else request.code._asdict()),
+            **({} if request.code is None else code_fields(request.code)),
         )
         return True
 

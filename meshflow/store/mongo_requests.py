@@ -75,6 +75,7 @@ from meshflow.store.rules import (
     OPEN_STATES,
     SWEEP_ROWS,
     VALUE_BLOBS,
+    code_fields,
     escape_surrogates,
     listed_keys,
     log_answer,
@@ -321,7 +322,7 @@ class MongoRequests:
     def _update(self, request: UpdateRun) -> bool:
         if request.code is not None and (doc := self._runs.read({"_id": request.run}, ["created"])):
             query, update = _run_update(request, None)
-            record = replace(wire.decode(RunRecord, doc["created"]), **request.code._asdict())
+            record = replace(wire.decode(RunRecord, doc["created"]), **code_fields(request.code))
             update["$set"]["created"] = wire.encode(record)
             return self._runs.update(query, update)
         is_started = request.started_at is not None and self._runs.update(*_run_update(request, request.started_at))

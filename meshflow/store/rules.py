@@ -1,7 +1,7 @@
 """Rules for all stores, in addition to the layout of documents (`document.py`)."""
 
 from collections.abc import Iterable
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from meshflow.ids import RunId, workflow_of
 from meshflow.protocol import wire
@@ -101,6 +101,11 @@ def with_pause(record: RunRecord, request: PauseRun) -> RunRecord:
     if request.at is None:
         return replace(record, paused_at=None, paused_by="")
     return record if record.paused_at is not None else replace(record, paused_at=request.at, paused_by=request.user)
+
+
+def code_fields(code: RunRecord) -> dict[str, Any]:
+    """The fields that `UpdateRun.code` sets."""
+    return {name: getattr(code, name) for name in ("schedule", "snapshot", "source", "folders", "arguments")}
 
 
 def as_stored(record: RunRecord) -> RunRecord:

@@ -64,6 +64,7 @@ from meshflow.store.rules import (
     PROGRESS,
     as_read,
     as_stored,
+    code_fields,
     dag_runs_of,
     escape_surrogates,
     is_waiting,
@@ -449,7 +450,7 @@ class _Session(Statements):
         if is_changed and request.facts is not None:
             self._set_encoded(request.run, _facts=request.facts)
         if is_changed and request.code is not None:
-            self._set_encoded(request.run, **request.code._asdict())
+            self._set_encoded(request.run, **code_fields(request.code))
         return is_changed
 
     def _set_encoded(self, run: RunId, **fields: object) -> None:

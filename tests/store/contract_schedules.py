@@ -2,7 +2,7 @@
 
 from meshflow.ids import RunId
 from meshflow.protocol.catalog import SCHEDULES, as_schedule
-from meshflow.protocol.records import Missed, Schedule, ScheduleCode, State
+from meshflow.protocol.records import Missed, Schedule, State
 from meshflow.protocol.requests import CreateScheduled, ListRuns, LoadRun, RemoveRun, UpdateRun
 from meshflow.protocol.structs import replace
 from meshflow.store.base import Store
@@ -63,11 +63,13 @@ class ScheduleContract(ContractPart):
     def test_update_replaces_code_of_schedule(self, store: Store) -> None:
         add_schedule(store)
         before = load(store)
-        code = ScheduleCode(replace(DAILY, revision=1), "snapshot", "/p/flow.py", ("/p",), {"count": 2})
+        code = replace(
+            before, schedule=replace(DAILY, revision=1), snapshot="new", source="/p/a.py", arguments={"n": 2}
+        )
         assert ask(store, UpdateRun(RUN, 99, code=code)) is False
         assert load(store) == before
-        assert ask(store, UpdateRun(RUN, 100, code=code)) is True
-        assert load(store) == replace(before, **code._asdict())
+        assert ask(store, UpdateRun(RUN, 100, code=replace(code, name="ignored"))) is True
+        assert load(store) == code
 
     def test_runs_are_listed_by_folder(self, store: Store) -> None:
         assert ask(store, create(RUN, folders=("/p/thesis", "/p/thesis/workflow"), created_at=1.0))

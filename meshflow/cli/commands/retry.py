@@ -60,6 +60,7 @@ def retry(
     if "=" in reference:
         reference, pairs = LAST, (reference, *pairs)
     from meshflow.cli.foreground_retry import FOREGROUND_OPTIONS, retry_here, stored_node
+    from meshflow.cli.outdated_schedules import note_outdated_schedules
     from meshflow.client.client import Client
     from meshflow.client.retry import PlannedRetry
 
@@ -88,4 +89,5 @@ def retry(
         if planned := plan(client):
             run = planned.start()
             summary = f"retries {run.record.retry_of}; tasks reused: {run.record.reused}"
+            note_outdated_schedules(client, run.record.folders)
             show_accepted(client, run, summary, output, follow=follow, wait=wait, timeout=timeout)

@@ -21,6 +21,7 @@ from meshflow.cli.base import (
 )
 from meshflow.cli.listings import show_reason
 from meshflow.cli.other_users import is_other_user
+from meshflow.cli.outdated_schedules import note_outdated, schedules_in
 from meshflow.cli.output import one_line, print_json, table
 from meshflow.cli.submission import load_submission
 from meshflow.client.documents import (
@@ -88,7 +89,7 @@ def add(
       meshflow schedule add "0 6 * * mon-fri" calibrate
       meshflow schedule add "*/15 * * * *" archive folder=/data --no-overlap
 
-    The schedule contains a copy of the script, which runs anew at each time. Later changes of the file have no effect.
+    The schedule contains a copy of the script, which runs anew at each time. After editing it, use `schedule update`.
     Prints the id of the schedule.
     """
     from meshflow.interpreter.variable_reads import record_variable_reads
@@ -154,6 +155,9 @@ def watch(
 
     \b
       meshflow schedule watch '/data/raw/$sample.h5' reduce
+      meshflow schedule watch 'data/*.csv' pipeline.py
+
+    A workflow without such parameters finds its files itself, and gets one run for all that have arrived.
 
     Files that arrive while no node is up get their runs later. The watch contains a copy of the script. Prints its id.
     """
@@ -175,7 +179,11 @@ def watch(
             f"files that are there already: {plan.existing_count}; "
             + ("they get runs" if existing else "only --existing gives them runs")
         )
-    hint(f"{plan.workflow} will run for each new {plan.files}      end this: meshflow schedule remove {plan.id}")
+    is_batched = plan.schedule.watch is not None and plan.schedule.watch.is_batched
+    if is_batched and (names := row_names(watched)):
+        hint(f"note: {plan.workflow} has no parameter {names[0]!r}, so its runs must find their files themselves")
+    which = "new" if is_batched else "each new"
+    hint(f"{plan.workflow} will run for {which} {plan.files}      end this: meshflow schedule remove {plan.id}")
 
 
 @schedule.command("list", cls=Command)
@@ -207,8 +215,38 @@ def list_(output: str) -> None:
         for plan in plans:
             if plan.reason.code in ("limit_reached", "watch_problem", "no_node_for_queue"):
                 show_reason(plan.reason, time.time())
+            note_outdated(plan.id, plan.workflow, plan.outdated_files)
     else:
         hint('there is no schedule; make one: meshflow schedule add "0 6 * * *" WORKFLOW')
+
+
+@schedule.command("update", cls=Command)
+@click.argument("reference", metavar="[SCHEDULE]", required=False)
+@click.argument("workflow", required=False)
+@user_options
+@yes_option
+@mesh_options
+def update(reference: str | None, workflow: str | None, yes: bool) -> None:
+    """Give a schedule the current code. Without SCHEDULE: all outdated ones of this project.
+
+    It keeps its id, arguments, variables and options, and a watch repeats no file. WORKFLOW is only needed if the
+    schedule was not added from a script, or the script has moved. Prints the ids.
+    """
+    with open_client() as client:
+        references = _outdated_in_project(client) if reference is None else [reference]
+        for each in references:
+            click.echo(client.schedules.update(_confirmed_id(client, each, "Update", yes=yes), workflow).id)
+    if not references:
+        hint("no schedule of this project is outdated; list all: meshflow schedule list")
+
+
+def _outdated_in_project(client: "Client") -> list[str]:
+    from meshflow.session.runs.project_runs import enclosing_folders
+    from meshflow.session.runs.saved_code import outdated_files
+
+    entries = next(filter(None, (schedules_in(client, [folder]) for folder in enclosing_folders())), [])
+    own = [entry for entry in entries if matches_user(entry.value.user, selected_user())]
+    return [entry.id for entry in own if outdated_files(client.mesh, entry)]
 
 
 @schedule.command("remove", cls=Command)

@@ -74,6 +74,7 @@ def submit(
     `meshflow cancel` cancels it.
     """
     from meshflow.cli.other_runs import note_other_run
+    from meshflow.cli.outdated_schedules import note_outdated_schedules
     from meshflow.session.runs.part import Part
 
     config, part = load_config(), Part.of(**asked)
@@ -104,6 +105,7 @@ def submit(
             hint(summary)
         if at is None and not is_repeated:
             note_other_run(run, submission)
+        note_outdated_schedules(client, run.record.folders)
         show_accepted(client, run, summary, output, follow=follow, wait=wait, timeout=timeout)
 
 

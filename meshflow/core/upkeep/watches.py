@@ -5,7 +5,8 @@ A watch is stored like any schedule (`schedules.py`). A process beside one node 
 
 Invariants:
 1. Each version of a file has one run. The id of the run follows from the watch, the name and the version, and the store
-   creates a run only once. So several watchers at a time do no harm.
+   creates a run only once. So several watchers at a time do no harm. In a batched watch, the files that are complete
+   together share the run of the oldest one.
 2. A run is created before it is noted as done, so none is missed. The note outlives the run, so none is repeated.
 3. Only the watcher's own timer says how long a file has been unchanged: the clock of a file server may be wrong.
 4. A copy may keep size and time. The time of the inode shows this, but also changes with a `chmod`, or differs between
