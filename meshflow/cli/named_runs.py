@@ -3,32 +3,63 @@
 Invariant: a command names the folder of another project's run, unless it was given the id and only reads the run.
 """
 
-from typing import TYPE_CHECKING
+from contextlib import suppress
+from typing import TYPE_CHECKING, cast
+
+import click
 
 from meshflow.cli.base import hint, selected_user
 from meshflow.cli.output import one_line
+from meshflow.errors import MeshflowError, UsageError
 from meshflow.protocol.records import RunRecord
 from meshflow.session.runs.project_runs import ProjectRun, enclosing_folders, newest_in_project, with_known_folders
-from meshflow.views.references import LAST
+from meshflow.views.references import LAST, NotFound
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
     from meshflow.session.runs.handle import RunHandle
 
+FORMER = "from the store that this host had before it joined the mesh"
+
 
 def named_run(client: "Client", reference: str) -> "RunHandle":
     """The run that a command reads. Only `selected_user` counts. Raises: as `Client.run`."""
-    record = _find(client, reference, _in_project(client, reference))
-    if reference in (LAST, record.name):
-        _note_other_project(record)
-    return client.handle(record)
+    run = _find_anywhere(client, reference)
+    if run.session is not client:
+        hint(f"note: run {run.id} is {FORMER}")
+    if reference in (LAST, run.name):
+        _note_other_project(run.record)
+    return run
 
 
 def run_to_change(client: "Client", reference: str) -> RunRecord:
-    """The same for a command that acts on the run."""
-    record = _find(client, reference, _in_project(client, reference))
-    _note_other_project(record)
-    return record
+    """The same for a command that acts on the run.
+
+    Raises: as `Client.run`, and:
+        UsageError: the run is not in the store of the mesh.
+    """
+    run = _find_anywhere(client, reference)
+    if run.session is not client:
+        raise UsageError(f"run {run.id} is {FORMER}, so it can only be read; start its workflow anew")
+    _note_other_project(run.record)
+    return run.record
+
+
+def client_of(run: "RunHandle") -> "Client":
+    """The client that reads a run of `named_run`."""
+    return cast("Client", run.session)
+
+
+def former_client(client: "Client") -> "Client | None":
+    """A client for the runs from before this host joined the mesh, until the command ends; None: there are none."""
+    from meshflow.client.former_runs import former_store, open_former  # It imports the whole client.
+
+    try:
+        path = former_store(client)
+        return None if path is None else click.get_current_context().with_resource(open_former(client, path))
+    except MeshflowError as problem:
+        hint(f"note: runs {FORMER} cannot be read: {problem}")
+        return None
 
 
 def named_runs(client: "Client", reference: str) -> list[RunRecord]:
@@ -47,6 +78,24 @@ def named_runs(client: "Client", reference: str) -> list[RunRecord]:
 
 def _in_project(client: "Client", reference: str) -> ProjectRun | None:
     return newest_in_project(client, None if reference == LAST else reference, selected_user())
+
+
+def _find_anywhere(client: "Client", reference: str) -> "RunHandle":
+    """A run of the mesh has priority over a former run, unless that belongs to a nearer project."""
+    own = _in_project(client, reference)
+    is_nearest = own is not None and own.project == enclosing_folders()[0]
+    former = None if is_nearest else former_client(client)
+    if former is None:
+        return client.handle(_find(client, reference, own))
+    earlier = _in_project(former, reference)
+    if earlier is not None and (own is None or len(earlier.project) > len(own.project)):
+        return former.handle(earlier.record)
+    try:
+        return client.handle(_find(client, reference, own))
+    except NotFound:
+        with suppress(NotFound):
+            return former.handle(_find(former, reference, None))
+        raise
 
 
 def _find(client: "Client", reference: str, own: ProjectRun | None) -> RunRecord:

@@ -23,7 +23,7 @@ class OfflineMesh(Mesh):
     """A store that is used like a mesh. It has no nodes, and pushes nothing."""
 
     def __init__(self, store: Store) -> None:
-        super().__init__(_refuse_dial, list, timeout_s=0.0)
+        super().__init__(refuse_dial, list, timeout_s=0.0)
         self._direct_store = store
 
     def connect(self) -> None:
@@ -77,5 +77,6 @@ def connect_or_offline(config: Config, environ: Mapping[str, str] = os.environ) 
         return Client(config, mesh=OfflineMesh(store))
 
 
-def _refuse_dial(address: object) -> NoReturn:
+def refuse_dial(address: object) -> NoReturn:
+    """The `dial` of a mesh without nodes."""
     raise NoMesh(f"no node is up; '{address}' was not asked")

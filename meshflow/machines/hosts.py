@@ -137,9 +137,18 @@ def start_hosts(
         told = {each.name for each in visits.values()}
         rest = [host for host, name in other_hosts(mesh).items() if name not in told and host not in failed]
         spread_roster(mesh, rest, gone)
+    if local.is_new and not local.member.has_store and roster.survey(mesh, local_folder(mesh))["has_own_runs"]:
+        notify(_former_runs_note("this host"))
     if problem := _store_problem(config, local.member):
         notify(f"warning: {problem}")
     return local, {host: (failed | results)[host] for host in found if host in failed | results}
+
+
+def _former_runs_note(host: str) -> str:
+    return (
+        f"note: the earlier runs of {host} stay in its own store; `runs`, `status RUN` and `result` still read them "
+        "there, but they cannot be retried"
+    )
 
 
 def _find_host(config: Config, host: str, opened: ExitStack, notify: Notify) -> "_Host | Member | None":
@@ -324,6 +333,8 @@ class _Host:
             raise
         self._note(member.addresses)
         self.visit.belongs = True
+        if not self._kept and self.visit.kept["has_own_runs"] and not member.has_store:
+            self._notify(_former_runs_note(self._name))
         return HostNode(member, is_new=True)
 
     def _give_keys(self, local: LocalNode) -> None:

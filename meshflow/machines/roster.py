@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import json
 import os
+import socket
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -61,7 +62,8 @@ def forget(mesh: str, names: list[str]) -> None:
 
 def survey(mesh: str, folder: str) -> dict[str, Any]:
     """What this host keeps for the node of a folder: the `node` as it is `noted`, the roster of `hosts`, the text of
-    its `keys`, the time `keys_at` at which these were made, and whether it `has_store`."""
+    its `keys`, the time `keys_at` at which these were made, whether it `has_store`, and whether it
+    `has_own_runs` in an embedded store that has never moved."""
     node, keys, keys_at = noted(folder), "", 0.0
     with suppress(OSError):
         path = key_file_of(Path(folder), node)
@@ -69,7 +71,17 @@ def survey(mesh: str, folder: str) -> dict[str, Any]:
     state = state_folder(mesh)
     is_only_history = (state / "store.sqlite.history").exists()  # See `host_file.history_mark`.
     has_store = (state / "store.json").exists() or ((state / "store.sqlite").exists() and not is_only_history)
-    return {"node": node, "hosts": read(mesh), "keys": keys, "keys_at": keys_at, "has_store": has_store}
+    kept = {"node": node, "hosts": read(mesh), "keys": keys, "keys_at": keys_at}
+    return {**kept, "has_store": has_store, "has_own_runs": _has_own_runs(state)}
+
+
+def _has_own_runs(state: Path) -> bool:
+    """In a shared folder, the file may be that of another host (`store/host_file.py`)."""
+    mark = state / "store.sqlite.host"
+    owner = host = socket.gethostname()
+    with suppress(OSError):
+        owner = os.readlink(mark) if mark.is_symlink() else mark.read_text("utf-8", "replace")
+    return (state / "store.sqlite").exists() and owner.split()[:1] == [host] and not (state / "store.json").exists()
 
 
 def give_keys(folder: str, node: dict[str, Any], keys: str, keys_at: float) -> None:

@@ -7,7 +7,7 @@ import click
 
 from meshflow.cli.base import command, echo, hint, load_config, mesh_options, open_reader, output_option
 from meshflow.cli.completion import runs
-from meshflow.cli.named_runs import named_run
+from meshflow.cli.named_runs import client_of, named_run
 from meshflow.cli.output import colored, local_time, one_line, print_json, seconds, table
 from meshflow.client.documents import Document, document, run_document
 from meshflow.labels import without_secrets
@@ -44,11 +44,15 @@ def diff(first: str, second: str | None, shows_all: bool, output: str) -> None:
 
     config = load_config()
     with open_reader(config) as client:
-        named = named_run(client, first).record
-        pair = (_previous(client, named), named) if second is None else (named, named_run(client, second).record)
+        handles = [named_run(client, each) for each in (first, second) if each is not None]
+        if len({each.session is client for each in handles}) > 1:
+            raise click.UsageError("these runs are in different stores, so they cannot be compared")
+        source = client_of(handles[0])
+        named = handles[0].record
+        pair = (_previous(source, named), named) if second is None else (named, handles[1].record)
         if pair[0].run == pair[1].run:
             hint(f"note: both name the same run; to compare it with the one before: meshflow diff {named.run}")
-        found = diff_runs(client, *pair)
+        found = diff_runs(source, *pair)
         if output == "json":
             print_json(_document([run_document(record, client.mesh.node_name) for record in pair], found))
             return

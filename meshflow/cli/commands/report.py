@@ -6,7 +6,7 @@ import click
 
 from meshflow.cli.base import command, hint, mesh_options, open_reader
 from meshflow.cli.completion import runs
-from meshflow.cli.named_runs import named_run
+from meshflow.cli.named_runs import client_of, named_run
 from meshflow.views.references import LAST
 
 
@@ -30,7 +30,7 @@ def report(run: str, output_file: Path | None) -> None:
 
     with open_reader() as client:
         handle = named_run(client, run)
-        text = written(client, handle)
+        text = written(client_of(handle), handle)
         file = output_file or Path(file_name(handle))
         if not handle.state.is_final:
             hint("the run has not ended; the report shows its current state")

@@ -15,7 +15,7 @@ from meshflow.cli.named_runs import named_run
 from meshflow.cli.output import print_json
 from meshflow.cli.results import list_names, print_result, result_document, rows_document, write_result
 from meshflow.client.documents import document
-from meshflow.errors import MeshflowError
+from meshflow.errors import MeshflowError, UsageError
 from meshflow.jsonable import fields_of, labels
 from meshflow.views.references import LAST, Ambiguous, NotFound
 
@@ -53,6 +53,8 @@ def result(
     with open_reader() as client:
         run = named_run(client, name)
         if not task and not run.state.is_final:
+            if run.session is not client:
+                raise UsageError(f"run {run.id} has not ended, and no node of this mesh can continue it")
             if client.mesh.is_offline:
                 raise NoMesh(f"no mesh found, so run {run.id} cannot end", "start its nodes: meshflow up")
             hint(f"waiting for the end of run {run.id}")

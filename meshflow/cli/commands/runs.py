@@ -3,6 +3,7 @@
 import difflib
 import time
 from datetime import datetime
+from functools import partial
 from typing import TYPE_CHECKING
 
 import click
@@ -19,8 +20,9 @@ from meshflow.cli.base import (
     user_options,
 )
 from meshflow.cli.completion import workflows
+from meshflow.cli.named_runs import FORMER, former_client
 from meshflow.cli.output import print_json, table
-from meshflow.client.documents import listing, run_document
+from meshflow.client.documents import Document, listing, run_document
 from meshflow.config.durations import seconds_of
 from meshflow.config.moments import moment
 from meshflow.passwords import hide_passwords
@@ -28,6 +30,7 @@ from meshflow.session.runs.project_runs import with_known_folders
 from meshflow.session.runs.summary import Summaries
 
 if TYPE_CHECKING:
+    from meshflow.client.client import Client
     from meshflow.client.run_search import FileUse, Match, RunSearch
 
 _STATES = (
@@ -75,40 +78,58 @@ def runs(
     if others:
         raise click.UsageError(f"{others[0]!r} is not an argument of a workflow; expected NAME=VALUE")
     arguments, config = parse_pairs(word for word in words if "=" in word), load_config()
+    search_in = partial(
+        RunSearch,
+        arguments=arguments,
+        file=file,
+        workflow=workflow.rpartition("/")[2].removesuffix(".py") if workflow.endswith(".py") else workflow or None,
+        states=states,
+        user=selected_user(),
+        since=_wall_time("--since", since, config.settings.cli.time_format) or 0.0,
+        before=_wall_time("--before", before, config.settings.cli.time_format),
+    )
     with open_reader(config) as client:
-        search = RunSearch(
-            client,
-            arguments,
-            file=file,
-            workflow=workflow.rpartition("/")[2].removesuffix(".py") if workflow.endswith(".py") else workflow or None,
-            states=states,
-            user=selected_user(),
-            since=_wall_time("--since", since, config.settings.cli.time_format) or 0.0,
-            before=_wall_time("--before", before, config.settings.cli.time_format),
-        )
+        search = search_in(client)
         found = search.first(limit + 1 if limit else None)
-        listed = found[: limit or None]
-        records = with_known_folders(client, client.with_current_counts([each.record for each in listed]))
-        is_any_open = any(not record.state.is_final for record in records)
-        summaries = Summaries(client).of_records(records, client.nodes() if is_any_open else ())
-        if output == "json":
-            items = [run_document(record, client.mesh.node_name, summaries[record.run]) for record in records]
-            if file is not None:
-                items = [{**item, "files": [*map(_file, each.files)]} for item, each in zip(items, listed, strict=True)]
-            print_json(listing("runs", items, has_more=len(found) > len(listed), undecided=search.undecided))
-        elif listed:
-            from meshflow.cli.listings import run_table
-
-            run_table(records, client.mesh.node_name, config.settings.cli.time_format, summaries)
-            if file is not None:
-                _show_files(listed)
+        items = _show(client, found[: limit or None], output, has_files=file is not None)
+        if (not limit or len(found) <= limit) and (former := former_client(client)):
+            room = limit - len(found) if limit else None
+            former_search = search_in(former)
+            earlier = former_search.first(None if room is None else room + 1)
+            if earlier[:room] and output == "text":
+                hint(f"\n{FORMER}:" if found else f"{FORMER}:")
+            items += _show(former, earlier[:room], output, has_files=file is not None)
+            found += earlier
+            search.undecided += former_search.undecided
+    has_more = 0 < limit < len(found)
+    if output == "json":
+        print_json(listing("runs", items, has_more=has_more, undecided=search.undecided))
     if not found:
         hint(_no_match_message(search, arguments))
-    if len(found) > len(listed):
+    if has_more:
         hint(f"these are the newest {limit}; for all: --limit 0")
     if search.undecided:
         count, newest = len(search.undecided), search.undecided[0]
         hint(f"note: in {count} more runs, such as {newest}, the value is large and was not kept; they may fit")
+
+
+def _show(client: "Client", listed: "list[Match]", output: str, *, has_files: bool) -> list[Document]:
+    """Print the runs as text, or return their JSON objects."""
+    records = with_known_folders(client, client.with_current_counts([each.record for each in listed]))
+    is_any_open = any(not record.state.is_final for record in records)
+    summaries = Summaries(client).of_records(records, client.nodes() if is_any_open else ())
+    if output == "json":
+        items = [run_document(record, client.mesh.node_name, summaries[record.run]) for record in records]
+        if has_files:
+            items = [{**item, "files": [*map(_file, each.files)]} for item, each in zip(items, listed, strict=True)]
+        return items
+    if listed:
+        from meshflow.cli.listings import run_table
+
+        run_table(records, client.mesh.node_name, client.config.settings.cli.time_format, summaries)
+        if has_files:
+            _show_files(listed)
+    return []
 
 
 def _wall_time(flag: str, text: str | None, form: str) -> float | None:
