@@ -105,7 +105,7 @@ def test_a_terminal_asks_before_it_cancels_the_run_of_a_colleague(team) -> None:
     assert bob.cli("cancel", "@last", "--mine").startswith(own)
     for answer, code, stopped_by in ((b"\n", 1, None), (b"y\n", 0, "bob@lab1")):
         keys, terminal = pty.openpty()
-        with bob.host.start(*bob.command, "cancel", "@last", stdin=terminal, stdout=terminal, stderr=terminal) as asked:
+        with bob.host.start(*bob.command, "cancel", other, stdin=terminal, stdout=terminal, stderr=terminal) as asked:
             os.close(terminal)
             shown = b""
             while b"[y/N]" not in shown:
