@@ -8,7 +8,8 @@ from meshflow.cli.base import hint
 from meshflow.cli.output import one_line
 from meshflow.errors import MeshflowError
 from meshflow.protocol.catalog import SCHEDULES, Entry, Recurring
-from meshflow.session.runs.project_runs import folders_of
+from meshflow.protocol.records import RunRecord
+from meshflow.session.runs.project_runs import folders_of, with_known_folders
 from meshflow.sources.script import current_folder
 
 if TYPE_CHECKING:
@@ -24,10 +25,10 @@ def schedules_in(client: "Session", folders: Collection[str]) -> list[Entry[Recu
     ]
 
 
-def note_outdated_schedules(client: "Session", folders: Collection[str]) -> None:
-    """Print a note for each outdated schedule of these folders."""
+def note_outdated_schedules(client: "Session", record: RunRecord) -> None:
+    """Print a note for each outdated schedule of this run's project."""
     with suppress(MeshflowError):  # The run was accepted, so its id must still be printed.
-        for entry in schedules_in(client, folders):
+        for entry in schedules_in(client, with_known_folders(client, [record])[0].folders):
             from meshflow.session.runs.saved_code import outdated_files  # Few projects have schedules.
 
             note_outdated(entry.id, entry.name, outdated_files(client.mesh, entry))

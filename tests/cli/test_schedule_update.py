@@ -10,7 +10,7 @@ from meshflow.core.upkeep.watches import STATUS
 from meshflow.errors import UsageError
 from meshflow.protocol import wire
 from meshflow.protocol.records import WatchStatus
-from meshflow.protocol.requests import GetBlob, GetField, PutBlob, UpdateRun
+from meshflow.protocol.requests import CreateRun, GetBlob, GetField, PutBlob, UpdateRun
 from meshflow.protocol.structs import replace
 from meshflow.services.watcher import Watcher
 from tests.cli.conftest import Run, document
@@ -192,3 +192,16 @@ def test_watch_without_arguments_starts_one_run_for_all_complete_files(run, scri
 @pytest.mark.parametrize("pattern", ["raw/$smaple.txt", "raw/$sample.$kind"])
 def test_misspelt_placeholder_is_refused(run, script, pattern):
     assert "has no parameter" in run("schedule", "watch", pattern, "./flow.py").stderr
+
+
+def test_submit_shows_outdated_schedule_if_store_drops_folders(run, script, mesh, monkeypatch):
+    perform = mesh.store.perform
+
+    def as_earlier_release(request):
+        is_creation = isinstance(request, CreateRun)
+        return replace(request, record=replace(request.record, folders=())) if is_creation else request
+
+    monkeypatch.setattr(mesh.store, "perform", lambda requests: perform([*map(as_earlier_release, requests)]))
+    id_ = add(run)
+    edit(script)
+    assert id_ in run("submit", "./flow.py").stderr

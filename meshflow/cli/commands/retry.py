@@ -89,5 +89,5 @@ def retry(
         if planned := plan(client):
             run = planned.start()
             summary = f"retries {run.record.retry_of}; tasks reused: {run.record.reused}"
-            note_outdated_schedules(client, run.record.folders)
+            note_outdated_schedules(client, run.record)
             show_accepted(client, run, summary, output, follow=follow, wait=wait, timeout=timeout)

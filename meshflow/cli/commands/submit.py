@@ -105,7 +105,7 @@ def submit(
             hint(summary)
         if at is None and not is_repeated:
             note_other_run(run, submission)
-        note_outdated_schedules(client, run.record.folders)
+        note_outdated_schedules(client, run.record)
         show_accepted(client, run, summary, output, follow=follow, wait=wait, timeout=timeout)
 
 
