@@ -120,6 +120,8 @@ class Trace:
         self._log = tempfile.TemporaryFile("r", encoding="latin-1")  # noqa: SIM115 (`finish` closes it)
         self._undeclared: list[str] = []
         """The files that they have read, except inputs, software and the code of the run."""
+        self.missing: list[str] = []
+        """The paths at which they have found nothing."""
 
     def launch(self, given: dict[str, Any]) -> bool:
         """Put `strace` before the program in these arguments of `Popen`. False: there is no such program, which `Popen`
@@ -147,15 +149,20 @@ class Trace:
         return True
 
     def finish(self) -> None:
-        """Add what the programs have used to the recording."""
+        """Collect the rest, and close the log."""
         with self._log:
-            from meshflow.dependencies import strace_log  # Few tasks are traced.
+            self.collect()
 
-            found = strace_log.read_log(self._log)
+    def collect(self) -> None:
+        """Add what the programs have used since the last call to the recording."""
+        from meshflow.dependencies import strace_log  # Few tasks are traced.
+
+        found = strace_log.read_log(self._log)
+        self.missing += found.missing
         events, used = self._recording.events, [*self._dependencies(found)]
         declared = tuple(f"/{each.name}" for each in events if each.kind is Kind.INPUT)
         read = (each.name for each in used if each.kind is Kind.READ and each.name[0] == "/" and not each.detail)
-        self._undeclared = [path for path in read if not path.endswith(declared) and not _is_software(path)]
+        self._undeclared += [path for path in read if not path.endswith(declared) and not _is_software(path)]
         events += [*_problems(found), *used]
         self._recording.add_links([*found.read, *found.written, *found.missing])
         here = os.path.join(os.getcwd(), "")

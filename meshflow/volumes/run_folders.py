@@ -104,6 +104,13 @@ class RunFolders:
                     + self._advice(each.name)
                 )
 
+    def check_running_task(self) -> None:
+        """As `check_used`, for what the running task has used so far."""
+        if observer.is_recording and not self.sees_all:
+            from meshflow.dependencies.interim import dependencies_so_far  # Few hosts need it.
+
+            self.check_used(dependencies_so_far())
+
     def _advice(self, path: str) -> str:
         if any(tree in self._inputs for tree in covering(f"{path}/")):
             return "use the label of this input in place of its absolute path"

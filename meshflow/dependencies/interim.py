@@ -1,0 +1,31 @@
+"""What the running task has used so far. A step asks before it publishes its outputs, when its recording goes on."""
+
+from collections.abc import Sequence
+
+from meshflow.dependencies.observer import observer
+from meshflow.protocol.dependencies import Dependency, decode
+
+
+def dependencies_so_far() -> Sequence[Dependency]:
+    """As in the record at the end of the task."""
+    with observer.resumed():
+        recording = observer.recording
+        failed_lookups()
+        recording.events += observer._fork_events()
+        if recording.has_programs or observer._compiled.are_loaded():
+            observer._handle(observer._record_path_constants, ())
+        sent_count = recording.flushed_count
+        recording.flushed_count = 0
+        record = observer.flush()
+        recording.flushed_count = sent_count
+    return decode(record).dependencies
+
+
+def failed_lookups() -> Sequence[str]:
+    """The absolute paths at which traced programs have found nothing; none without a trace."""
+    trace = observer._trace
+    if trace is None:
+        return ()
+    with observer.resumed():
+        observer._handle(lambda *_: trace.collect(), ())
+    return trace.missing
