@@ -1,0 +1,209 @@
+"""The relative paths that a command or a script mentions. They need not exist, because code may ask whether they do.
+
+`commands.py` finds the files that exist on this host. This module reads only text, so its result holds for every host.
+"""
+
+import os
+import posixpath
+import re
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
+from itertools import dropwhile
+
+from meshflow.dependencies.commands import _NON_READING, SHELLS, _is_prefix, _outputs
+from meshflow.dependencies.named_files import WORD
+from meshflow.dependencies.scripts import _COMMENT, _INTERPRETER, SUFFIXES, UNKNOWN, _joined_paths
+from meshflow.system.shell_syntax import HOLE, Argument, ShellText, expand, outline
+
+EVERYTHING = "*"
+"""The pattern for a listing of the working directory."""
+
+_PLAIN_PROGRAMS = frozenset(
+    (
+        *(*SHELLS, *_NON_READING, "", ".", ":", "[", "source", "test", "true", "false", "set", "export", "exit", "fi"),
+        *("cat", "cp", "mv", "ln", "ls", "touch", "tee", "head", "tail", "wc", "sort", "uniq", "cut", "paste", "tr"),
+        *("grep", "sed", "awk", "gzip", "zcat", "sleep", "date", "seq", "rev", "join", "basename", "dirname", "done"),
+    )
+)
+"""These read no settings file in the working directory."""
+
+_PYTHON = re.compile(r"python[\d.]*")
+_COMPUTED = re.compile(rf"{UNKNOWN}|\$_")
+_WILDCARDS = re.compile(r"(?:[*?]|\[[^\]/]+\])+")
+_PATH = re.compile(r"[\w.*@+][^\n\0\"'`$;&|<>={}\\]{0,250}")
+_QUOTED = re.compile(r""""([^"\n]*)"|'([^'\n]*)'""")
+_IMPORT = re.compile(r"\bimport\b")
+_LISTING = re.compile(r"""\b(?:list\.files|dir|dir_ls|readdir|listdir|scandir)\(\s*(?:path\s*=\s*)?(?:["']([^"']*))?""")
+
+
+@dataclass(slots=True)
+class Mentions:
+    """Normalized paths from the folder in which a step starts. `*` is a part of a name, and `a/` all below a folder."""
+
+    names: set[str] = field(default_factory=set)
+    patterns: set[str] = field(default_factory=set)
+    """What the code searches or lists."""
+    guesses: set[str] = field(default_factory=set)
+    """Patterns for names that the code computes, and words that may be folders."""
+    written: set[str] = field(default_factory=set)
+    words: set[str] = field(default_factory=set)
+    """The names of programs and packages, among other words."""
+    uses_tools: bool = False
+    """Whether it may use a program or package that looks for settings files."""
+    started_scripts: list[str] = field(default_factory=list)
+    """The scripts that must exist before a command starts."""
+    inline_python: set[str] = field(default_factory=set)
+    """Code in commands, for `python_mentions.py`."""
+
+    def update(self, other: "Mentions") -> None:
+        """Add those of a script that the code uses."""
+        self.names |= other.names
+        self.patterns |= other.patterns
+        self.guesses |= other.guesses
+        self.written |= other.written
+        self.words |= other.words
+        self.inline_python |= other.inline_python
+        self.uses_tools |= other.uses_tools
+
+    def add_path(self, text: str) -> None:
+        """Add a text that may be a path or a pattern, and may have `UNKNOWN` parts."""
+        if "*" in text and not _COMPUTED.search(text):
+            if "/" in text or "." in text:
+                self.add_pattern(text)
+        elif path := _normalized(_COMPUTED.sub("*", text)):
+            if "*" not in path:
+                self.names.add(path)
+            elif "/" in path.partition("*")[0]:
+                self.guesses.add(_WILDCARDS.sub("*", path))
+
+    def add_pattern(self, text: str) -> None:
+        """Add a pattern of `glob`. The result may match more files."""
+        start, is_recursive, _ = text.partition("**")
+        if is_recursive:
+            self.add_listing(posixpath.dirname(start))
+        elif _COMPUTED.search(text):
+            self.add_path(_WILDCARDS.sub(UNKNOWN, text))
+        elif path := _normalized(_WILDCARDS.sub("*", text)):
+            (self.patterns if "*" in path else self.names).add(path)
+
+    def add_listing(self, folder: str) -> None:
+        """Add a folder that the code lists."""
+        if posixpath.normpath(folder) == ".":
+            self.patterns.add(EVERYTHING)
+        elif _COMPUTED.search(folder) or "*" in folder:
+            self.add_pattern(f"{folder}/*")
+        elif path := _normalized(folder):
+            self.patterns.add(f"{path}/")
+
+    def add_text(self, text: str) -> None:
+        """Add the strings in code of which the grammar is not known."""
+        text = _COMMENT.sub("", text)
+        self.words.update(WORD.findall(text))
+        for path in [*(double or single for double, single in _QUOTED.findall(text)), *_joined_paths(text)]:
+            self.add_path(path)
+        for listing in _LISTING.finditer(text):
+            if listing[1] is not None or text.startswith((")", "pattern"), listing.end()):
+                self.add_listing(listing[1] or ".")
+
+
+class CommandMentions:
+    """Reads the commands of one step, or one shell script."""
+
+    def __init__(self) -> None:
+        self.found = Mentions()
+        self._folders = ["."]
+        self._is_predictable = True
+        """Whether no command so far may have made a script, or changed the folder."""
+
+    def read(self, commands: Iterable[str | Sequence[str]]) -> Mentions:
+        """The mentions of these texts for the shell, or lists of arguments."""
+        for command in commands:
+            if isinstance(command, str):
+                self._add_shell(command)
+            else:
+                self._add_call([*map(Argument, command)])
+        return self.found
+
+    def _add_shell(self, text: str) -> None:
+        if not isinstance(text, ShellText):
+            text = ShellText.of(text, text.replace(HOLE, ""))
+        if text.words:
+            self._add_call([*map(Argument, text.words)])
+            return
+        parsed = outline(text.source)
+        for call in (*parsed.calls, *parsed.loose_calls):
+            for operator, word in call.redirections:
+                for target in expand(word, text.values, {}):
+                    if ">" in operator:
+                        self._add_written(target.text)
+                    elif operator == "<":
+                        self._add_argument(target)
+            for word in call.others:
+                for argument in expand(word, text.values, {}):
+                    self._add_argument(argument)
+            self._add_call([each for word in call.words for each in expand(word, text.values, {})])
+        for start, end in parsed.documents:
+            self._add_inline_code(text.source[start:end])
+
+    def _add_call(self, arguments: Sequence[Argument]) -> None:
+        program, *rest = [each.text for each in dropwhile(_is_prefix, arguments)] or [""]
+        name = os.path.basename(program)
+        operands = [word for word in rest if not word.startswith("-")]
+        self.found.words.add(name)
+        self._add_started_script(name, rest)
+        is_own_python = _PYTHON.fullmatch(name) and "-m" not in rest[:2]  # Its imports tell.
+        self.found.uses_tools |= not (name in _PLAIN_PROGRAMS or is_own_python)
+        if name in ("cd", "pushd") and operands:
+            self._folders.append(operands[0])
+        if name == "mkdir":
+            for word in operands:
+                self._add_written(word)
+        if name in _NON_READING:
+            return
+        if (name == "ls" and not operands) or "." in operands:
+            self.found.add_listing(self._folders[-1])
+        for word in _outputs(name, rest):
+            self._add_written(word)
+        if name in SHELLS and "-c" in rest[:-1]:
+            self._add_shell(rest[rest.index("-c") + 1])
+            return
+        for argument in arguments:
+            if argument.text is not program or "/" in program:
+                self._add_argument(argument)
+
+    def _add_started_script(self, program: str, arguments: Sequence[str]) -> None:
+        is_interpreter = _INTERPRETER.fullmatch(program)
+        words = [word for word in arguments if not word.startswith("--")]
+        if self._is_predictable and is_interpreter and words and words[0].endswith(SUFFIXES):
+            script = _normalized(_COMPUTED.sub("*", words[0]))
+            if script and "*" not in script and script not in self.found.written:
+                self.found.started_scripts.append(script)
+        self._is_predictable &= program in ("", "set", "mkdir", "echo", "export")
+
+    def _add_argument(self, argument: Argument) -> None:
+        text = argument.text
+        if not _PATH.fullmatch(_COMPUTED.sub("*", text)) or " " in text or "(" in text:
+            self._add_inline_code(text)
+        for folder in self._folders:
+            if argument.pattern:
+                self.found.add_pattern(posixpath.join(folder, text))
+                continue
+            for word in {text, *re.split("[=,]", text)} - {""}:
+                path = posixpath.join(folder, word)
+                self.found.add_path(path)
+                if (tree := _normalized(path)) and "*" not in tree and not _COMPUTED.search(tree):
+                    (self.found.patterns if word.endswith("/") else self.found.guesses).add(f"{tree}/")
+
+    def _add_inline_code(self, text: str) -> None:
+        self.found.add_text(text)
+        if _IMPORT.search(text):
+            self.found.inline_python.add(text)
+
+    def _add_written(self, word: str) -> None:
+        self.found.written.update(_normalized(posixpath.join(folder, word)) for folder in self._folders)
+
+
+def _normalized(text: str) -> str:
+    """Empty: the text is no relative path."""
+    path = posixpath.normpath(text)
+    return path if _PATH.fullmatch(path) and path.strip("./") else ""

@@ -1,0 +1,187 @@
+"""The paths that Python code mentions (`mentions.py`). Expressions such as `DATA / f"{name}.csv"` are evaluated."""
+
+import ast
+import inspect
+import posixpath
+import sys
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from functools import lru_cache
+from pathlib import PurePath
+from textwrap import dedent
+from types import CodeType, FunctionType
+
+from meshflow.dependencies.literals import _reachable, packages_in
+from meshflow.dependencies.mentions import CommandMentions, Mentions
+from meshflow.dependencies.scripts import UNKNOWN
+from meshflow.interpreter import outline, user_code
+from meshflow.interpreter.loaded_modules import is_installed
+
+_JOINING = ("join", "joinpath", "Path", "PurePath")
+_UNCHANGED = ("str", "resolve", "absolute", "abspath", "realpath", "normpath", "fspath")
+_LISTING = ("listdir", "scandir", "walk", "iterdir")
+_STARTING = ("system", "popen", "run", "call", "check_call", "check_output", "getoutput", "Popen")
+_WRITING = ("write_text", "write_bytes", "to_csv", "savefig")
+
+
+@lru_cache(maxsize=256)
+def of_source(text: str, key: str = "", own_modules: frozenset[str] = frozenset()) -> Mentions:
+    """For a script at the relative path `key`. Callers share the result, and must not change it."""
+    tree = outline.parse(text)
+    if tree is None:
+        found = Mentions(uses_tools=True)
+        found.add_text(text)
+        return found
+    return _PythonReader({"__file__": key} if key else {}, own_modules).read(tree.body)
+
+
+def of_function(function: object) -> Mentions:
+    """For a function, with the user's functions and constants that it refers to."""
+    found = Mentions()
+    found.words.update(packages_in([function]))
+    found.uses_tools = bool(found.words)
+    for each in _reachable([function], True):
+        if type(each) is FunctionType and not is_installed(each.__code__.co_filename) and _is_users(each):
+            values = {name: table[name] for table, name in user_code.used_globals(each)}
+            with suppress(ValueError):  # A cell is empty.
+                cells = [cell.cell_contents for cell in each.__closure__ or ()]
+                values.update(zip(each.__code__.co_freevars, cells, strict=True))
+            constants = {name: str(value) for name, value in values.items() if isinstance(value, str | PurePath)}
+            found.update(_of_code(each.__code__, constants))
+            for value in (*(each.__defaults__ or ()), *_strings_in_tables(values.values())):
+                if isinstance(value, str | PurePath):
+                    found.add_path(str(value))
+    return found
+
+
+def _is_users(function: FunctionType) -> bool:
+    return str(function.__module__).partition(".")[0] != "meshflow"
+
+
+def _strings_in_tables(values: Iterable[object]) -> list[object]:
+    """The values in small dictionaries of settings."""
+    return [each for table in values if type(table) is dict and len(table) < 100 for each in table.values()]
+
+
+def _of_code(code: CodeType, constants: Mapping[str, str]) -> Mentions:
+    tree = None
+    with suppress(OSError):
+        tree = outline.parse(dedent(inspect.getsource(code)))
+    if tree is not None and tree.body and isinstance(definition := tree.body[0], ast.FunctionDef):
+        return _PythonReader(constants).read(definition.body)
+    found = Mentions()
+    for text in [*constants.values(), *(each for each in _reachable([code], True) if type(each) is str)]:
+        found.add_path(text)
+    return found
+
+
+class _PythonReader(ast.NodeVisitor):
+    def __init__(self, constants: Mapping[str, str], own_modules: frozenset[str] = frozenset()) -> None:
+        self._values = dict(constants)
+        self._found = Mentions()
+        self._own_modules = own_modules
+
+    def read(self, body: Iterable[ast.stmt]) -> Mentions:
+        try:
+            for statement in body:
+                self.visit(statement)
+        except RecursionError:
+            self._found.uses_tools = True
+        return self._found
+
+    def visit(self, node: ast.AST) -> None:
+        match node:
+            case ast.Expr(value=ast.Constant()):  # A docstring.
+                return
+            case ast.Import(names=names):
+                self._add_imports(each.name for each in names)
+            case ast.ImportFrom(module=str(module), level=0):
+                self._add_imports([module])
+            case ast.Assign(targets=[ast.Name(id=name)]) | ast.AnnAssign(target=ast.Name(id=name)) if node.value:
+                self.visit(node.value)
+                self._values[name] = self._value(node.value)
+                return
+            case ast.Call():
+                if self._add_call(node):
+                    return
+        if isinstance(node, ast.expr) and (value := self._value(node)).replace(UNKNOWN, "").strip("/"):
+            self._found.add_path(value)
+            if not value.startswith(UNKNOWN):  # Its parts are no paths of their own.
+                return
+        self.generic_visit(node)
+
+    def _add_imports(self, modules: Iterable[str]) -> None:
+        packages = {module.partition(".")[0] for module in modules} - sys.stdlib_module_names
+        self._found.words |= packages
+        self._found.uses_tools |= not packages <= self._own_modules
+
+    def _add_call(self, call: ast.Call) -> bool:
+        """Returns whether its arguments need no visit."""
+        name = _name_of(call)
+        first = self._value(call.args[0]) if call.args else ""
+        owner = self._value(call.func.value) if isinstance(call.func, ast.Attribute) else UNKNOWN
+        if name in ("glob", "iglob", "rglob") and first:
+            is_module = not isinstance(call.func, ast.Attribute) or ast.unparse(call.func.value) == "glob"
+            roots = [self._value(each.value) for each in call.keywords if each.arg == "root_dir"]
+            folders = [*(roots if is_module else [owner]), *["**"] * (name == "rglob")]
+            self._found.add_pattern(posixpath.join("", *folders, first))
+            return True
+        if name in _LISTING:
+            self._found.add_listing(first or ("." if owner == UNKNOWN and name != "iterdir" else owner))
+        elif name in _STARTING and call.args:
+            words = call.args[0].elts if isinstance(call.args[0], ast.List | ast.Tuple) else None
+            command = first if words is None else [*map(self._value, words)]
+            if command != UNKNOWN or name not in ("run", "call") or "subprocess" in ast.unparse(call.func):
+                self._found.update(CommandMentions().read([command]))
+        elif name in _WRITING:
+            self._found.written.add(posixpath.normpath(owner if name.startswith("write") else first))
+        elif name == "open" and call.args[1:] and self._value(call.args[1]).startswith("w"):
+            self._found.written.add(posixpath.normpath(first))
+        return False
+
+    def _value(self, node: ast.AST) -> str:
+        """The path for which an expression stands, with `UNKNOWN` for each part that only the run knows."""
+        match node:
+            case ast.Constant(value=str(text)):
+                return text
+            case ast.Name(id=name):
+                return self._values.get(name, UNKNOWN)
+            case ast.JoinedStr(values=parts):
+                return "".join(map(self._value, parts))
+            case ast.FormattedValue(value=inner):
+                return self._value(inner)
+            case ast.BinOp(op=ast.Div()):
+                return posixpath.join(self._value(node.left), self._value(node.right))
+            case ast.BinOp(op=ast.Add()):
+                return self._value(node.left) + self._value(node.right)
+            case ast.Attribute(attr="parent"):
+                return _parent(self._value(node.value))
+            case ast.Subscript(value=ast.Attribute(attr="parents", value=path), slice=ast.Constant(value=int(level))):
+                return _parent(self._value(path), level + 1)
+            case ast.Call():
+                return self._value_of_call(node)
+        return UNKNOWN
+
+    def _value_of_call(self, call: ast.Call) -> str:
+        name = _name_of(call)
+        parts: list[ast.expr] = [*call.args]
+        if isinstance(call.func, ast.Attribute) and name in ("joinpath", "resolve", "absolute"):
+            parts.insert(0, call.func.value)
+        if name in ("cwd", "getcwd"):
+            return "."
+        if name in _JOINING:
+            return posixpath.join("", *map(self._value, parts)) or "."
+        if parts and name in _UNCHANGED:
+            return self._value(parts[0])
+        return _parent(self._value(parts[0])) if parts and name == "dirname" else UNKNOWN
+
+
+def _name_of(call: ast.Call) -> str:
+    match call.func:
+        case ast.Attribute(attr=name) | ast.Name(id=name):
+            return name
+    return ""
+
+
+def _parent(path: str, levels: int = 1) -> str:
+    return UNKNOWN if UNKNOWN in path else posixpath.normpath(path + "/.." * levels)
