@@ -15,11 +15,13 @@ from typing import Any
 
 from meshflow.config.parameter_files import CommandArguments, read_files
 from meshflow.config.spelling import FileValue, unspelled
+from meshflow.errors import UsageError
 from meshflow.models.mapping_keys import KeyIndex
 from meshflow.models.nested_arguments import ChangedDefault, ConvertedValue, flattened, named_parts
 from meshflow.packing.submission import Submission
 from meshflow.protocol.graph import ArgumentSource, Submitted
 from meshflow.sources.script import current_folder
+from meshflow.tasks.step import Step
 
 _Keys = tuple[str, ...]
 _Layer = tuple[ArgumentSource, Mapping[str, Any] | None]
@@ -32,7 +34,11 @@ _EMPTY_SECTION = "{}"
 
 
 def with_sources(submission: Submission, layers: Sequence[_Layer]) -> Submission:
-    """The submission with the sources of its arguments, if one of them is a file."""
+    """The submission with the sources of its arguments, if one of them is a file.
+
+    Raises:
+        UsageError: a step reads such a file, and would miss a value that overrides it.
+    """
     submitted = submission.spec.submitted
     if submitted is None or not any(source.path for source, _ in layers):
         return submission
@@ -40,7 +46,37 @@ def with_sources(submission: Submission, layers: Sequence[_Layer]) -> Submission
         source if content is None else source._replace(digests=tuple(_digests(content, submitted.given)))
         for source, content in layers
     ]
+    _refuse_missed_overrides(submission, sources)
     return submission.with_spec(argument_sources=tuple(sources))
+
+
+def _refuse_missed_overrides(submission: Submission, sources: Sequence[ArgumentSource]) -> None:
+    """A step that also gets the argument itself does not miss it."""
+    for index, source in enumerate(sources):
+        paths = [path for path in submission.readers if _includes(path, source.path)]
+        for step in [step for path in paths for step in submission.readers[path]]:
+            given = step.given_names if isinstance(step, Step) else set()
+            missed = [keys for keys in _overrides(source, sources[index + 1 :]) if given.isdisjoint(keys)]
+            if missed:
+                raise UsageError(
+                    f"task {step.name!r} reads {source.path}, so it would miss the override of {'.'.join(missed[0])}; "
+                    "change the value in that file, or pass the value to the task"
+                )
+
+
+def _includes(path: str, file: str) -> bool:
+    """Whether a path of `Submission.readers` is this file, or an input folder above it."""
+    if path.endswith("/"):
+        return bool(file) and os.path.realpath(file).startswith(f"{os.path.realpath(path)}/")
+    return os.path.basename(path) == os.path.basename(file) and os.path.realpath(path) == os.path.realpath(file)
+
+
+def _overrides(file: ArgumentSource, later: Sequence[ArgumentSource]) -> list[_Keys]:
+    """The keys at which later sources change a parameter that the file sets."""
+    own = dict(file.digests)
+    parameters = {keys[0] for keys in own}
+    changes = (each for source in later for each in source.digests if each[1] != _EMPTY_SECTION)
+    return [keys for keys, digest in changes if keys[0] in parameters and own.get(keys) != digest]
 
 
 def layers_of(arguments: Mapping[str, Any]) -> list[_Layer]:

@@ -31,10 +31,10 @@ from meshflow.tasks.step import Step
 from meshflow.tasks.step_receipt import DAMAGED, Result, StepReceipt
 from meshflow.tasks.temporary_files import lasting_outputs
 from meshflow.views.plan import Prospect
-from meshflow.volumes.keys import RESERVED, format_keys
+from meshflow.volumes.keys import RESERVED, covers, format_keys
 from meshflow.volumes.patterns import Pattern
 from meshflow.volumes.receipt import decode
-from meshflow.volumes.storage import Access, Storage
+from meshflow.volumes.storage import Access, MissingFile, Storage
 from meshflow.volumes.volume import Volume
 
 RUN = RunId("0" * 24)
@@ -108,6 +108,8 @@ class StepJudge:
         """
         has_receipts = attempt.bundle.receipt_parts(attempt.defined_as) is not None
         try:
+            if step.unsent_scripts:
+                _check_scripts(step, [*map(str, step.files(data, self.document).inputs)])
             if step.volume is None or not (has_receipts or self._mode.adopts):
                 if step.volume is not None:
                     step.files(data, self.document)
@@ -220,6 +222,14 @@ class StepJudge:
 
     def _key_state(self, key: Dependency) -> str:
         return get_dependency(key.name, self._store.perform([GetField(RUN, "data", key.name)])[0]).state
+
+
+def _check_scripts(step: Step, inputs: Sequence[str]) -> None:
+    """Raises MissingFile if the command starts a script that its working folder cannot have."""
+    for key in step.unsent_scripts:
+        is_declared = any(covers(name, key) for name in inputs)
+        if not is_declared and (step.volume is None or not Storage(step.volume, Access.READ).exists(key)):
+            raise MissingFile(f"task {step.name!r} starts the script {key!r}, which the project does not have")
 
 
 def _gone_outputs(volume: Volume) -> list[str]:

@@ -7,8 +7,9 @@ import sys
 import tempfile
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import nullcontext
-from pathlib import Path
-from typing import Any, BinaryIO, Unpack
+from dataclasses import replace
+from pathlib import Path, PurePath
+from typing import TYPE_CHECKING, Any, BinaryIO, Unpack
 
 from meshflow.config.texts import read_text
 from meshflow.containers.runtimes import is_path, reads_variable
@@ -38,10 +39,14 @@ from meshflow.tasks.executor import StepExecutor
 from meshflow.tasks.file_names import FileName
 from meshflow.tasks.options import StepOptions
 from meshflow.tasks.step import Step
+from meshflow.tasks.step_files import Paths, StepFiles
 from meshflow.tasks.step_result import StepFailed, StepResult
 from meshflow.tasks.variables import Variables
 from meshflow.volumes import diversion
 from meshflow.volumes.keys import ALL, covers
+
+if TYPE_CHECKING:
+    from meshflow.dependencies.mentions import Mentions
 
 _OF_SUBMISSION = ("_submitted_code", "_submitted_notebook", "_submitted_cells")
 
@@ -60,6 +65,8 @@ class NotebookTask(Step):
     _submitted_notebook = ""
     """The key of the notebook among the submitted scripts; empty: the notebook is read on the node."""
     _submitted_cells: object = None
+    _start_folder = ""
+    """The folder in the working directory in which the kernel starts (`start_folder.py`); empty: the top."""
 
     def __init__(
         self,
@@ -164,6 +171,35 @@ class NotebookTask(Step):
         if key in keys:
             self._submitted_notebook, self._submitted_cells = key, _code_cells(Path(folder, key))
 
+    def _located_mentions(self, mentions: "Mentions", values: Mapping[str, object]) -> "Mentions":
+        from meshflow.notebooks import start_folder  # Task processes do not need it.
+
+        vars(self).pop("_start_folder", None)
+        if isinstance(self._params, dict):
+            for value in self._params.values():
+                if isinstance(value, str | PurePath):
+                    mentions.add_path(str(value))
+        mentions.uses_tools = True
+        mentions.started_scripts = []
+        folder = os.path.dirname(self._submitted_notebook)
+        declared = [text for name in (*self._inputs, *self._outputs) for text in name.patterns(values)]
+        if not folder or not start_folder.is_written_for(folder, mentions, declared, self._submitted_scripts().project):
+            return mentions
+        self._start_folder = folder
+        return start_folder.from_top(folder, mentions)
+
+    def _from_start(self, files: StepFiles) -> StepFiles:
+        """The files with the paths that the kernel needs for their labels."""
+
+        def moved(paths: Paths) -> Paths:
+            up = "../" * len(PurePath(self._start_folder).parts)
+            return {
+                label: [up + each for each in path] if isinstance(path, list) else up + path
+                for label, path in paths.items()
+            }
+
+        return replace(files, input_paths=moved(files.input_paths), output_paths=moved(files.output_paths))
+
     def _use_scripts(self) -> tuple[Collection[str], dict[str, str]]:
         """Record the scripts and modules that the submitted notebook uses. Returns their keys, and the variables with
         which the kernel finds the modules beside the notebook."""
@@ -237,6 +273,8 @@ class NotebookTask(Step):
         files = self.files(data, store)
         variables = self._variables(data, store, files)
         output = self._output.render(self.name, variables)
+        if self._start_folder:
+            variables = self._variables(data, store, self._from_start(files))
         scripts, env = self._use_scripts() if self._submitted_notebook else ((), {})
         if (
             not self._submitted_notebook
@@ -256,11 +294,14 @@ class NotebookTask(Step):
                     self._results,
                     env | self._env,
                     self._linked_folders(staged),
+                    self._start_folder,
                 )
+                if self._start_folder:
+                    (workspace / self._start_folder).mkdir(parents=True, exist_ok=True)
                 with observer.paused() if self._submitted_notebook else nullcontext():  # Only its code cells count.
                     notebook = self._source_of(workspace, session)
                 self._prepare(notebook, session, self._values(variables))
-                observer.record_notebook(_code_cells(notebook) or (), str(workspace))
+                observer.record_notebook(_code_cells(notebook) or (), str(workspace / self._start_folder))
                 try:
                     for name, value in self._execute(session, abort_watch(signal), log).items():
                         data[name] = value

@@ -31,7 +31,7 @@ class Session:
     output: Path
     """The file to which the notebook is written after each cell."""
     workspace: Path
-    """The working directory of the kernel."""
+    """The working directory of the task."""
     kernel: str
     """The name of the kernel; empty: the one in the notebook."""
     results: tuple[str, ...]
@@ -39,6 +39,8 @@ class Session:
     env: Mapping[str, str]
     linked: Sequence[str] = ()
     """The folders of the inputs that are links."""
+    subfolder: str = ""
+    """The folder below the workspace in which the kernel starts."""
 
     @property
     def notebook(self) -> Path:
@@ -95,5 +97,5 @@ class Session:
         return run_container(find_runtime(runtime, image), spec, stdout, stderr, stop=stop)
 
     def _arguments(self, map_path: Callable[[Path], str]) -> tuple[str, ...]:
-        paths = (self.notebook, self.output, self.workspace, self.values)
+        paths = (self.notebook, self.output, self.workspace / self.subfolder, self.values)
         return (*map(map_path, paths), self.kernel, *self.results)

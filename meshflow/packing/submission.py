@@ -9,7 +9,7 @@ import os
 import re
 import sys
 from collections.abc import Callable, Collection, Mapping, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, ExitStack, nullcontext
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import filterfalse
@@ -43,6 +43,7 @@ from meshflow.protocol.structs import replace
 from meshflow.rare_collection import rarely_collected
 from meshflow.sources import profiling, program
 from meshflow.sources.importer import Origin
+from meshflow.sources.project import rooted_at
 from meshflow.sources.script import current_folder
 from meshflow.sources.snapshot import Snapshot
 from meshflow.sources.state import settings
@@ -86,6 +87,8 @@ class Submission:
     """Makes these two again."""
     environments: Environments = field(default_factory=Environments, compare=False, repr=False)
     folder_uses: Collection[FolderUse] = field(default=(), compare=False, repr=False)
+    readers: Mapping[str, Sequence[BaseTask]] = field(default_factory=dict, compare=False, repr=False)
+    """The steps that declare or mention a file, by its absolute path."""
 
     def without_data(self) -> "Submission":
         """The same with all data in its pickles. Raises PickleFailed or DataStoreValueError if they are too large."""
@@ -177,10 +180,11 @@ def pack(
         native = {name: encode_argument(value, name) for name, value in document.items()}
     persist, declared = not workflow.clear_data_store, environments.chosen()
     import_context = nullcontext if script is None else script.import_context
-    with working_in(base_folder), import_context():
-        dags = workflow.outline_dags() if deferred else workflow.make_dags(given)
+    readers: dict[str, list[BaseTask]] = {}
+    with working_in(base_folder), import_context(), ExitStack() as stack:
+        dags = workflow.outline_dags() if deferred else _make_dags(workflow, given, stack)
         callees, call_context = prepare_calls(workflow, [*dags.values()], declared)
-        code = _complete(workflow, [*dags.values()], callees, workflow.parameters.document(given), code, warm)
+        code = _complete(workflow, [*dags.values()], callees, workflow.parameters.document(given), code, warm, readers)
         uses = dict.fromkeys(folder_uses(callees))
         if program_code is not None:
             environment = {**program_code.environment, **code.environment}
@@ -198,11 +202,22 @@ def pack(
             return {name: define(dag) for name, dag in dags.items()}, plain
 
     spec = replace(_spec(workflow, dags, [*given, *deferred], code, base_folder), environment=declared.of_run)
-    recipe = Recipe(workflow, given, base_folder, code)
     shared = _shared_output([*dags.values()], workflow.parameters.document(given), row) if row else ""
-    source = code.snapshot, code.script, recipe, code.origin, import_context
+    source = code.snapshot, code.script, Recipe(workflow, given, base_folder, code), code.origin, import_context
     queues = tuple(dict.fromkeys(each.queue for each in callees))
-    return Submission(spec, definitions, native, False, queues, *source, shared, data.blobs, repickle, declared, uses)
+    unsent = data.blobs, repickle, declared, uses, readers
+    return Submission(spec, definitions, native, False, queues, *source, shared, *unsent)
+
+
+def _make_dags(workflow: Workflow, given: Mapping[str, Any], stack: ExitStack) -> dict[str, Dag]:
+    """If the project folder turns out to be above the script, it stays so until the stack is closed."""
+    dags = workflow.make_dags(given)
+    step = _first_step([*dags.values()])
+    root = "" if step is None else step._root_above(workflow, [*dags.values()], workflow.parameters.document(given))
+    if not root:
+        return dags
+    stack.enter_context(rooted_at(root))
+    return workflow.make_dags(given)  # The steps have got their volume when they were called.
 
 
 def _complete(
@@ -212,8 +227,10 @@ def _complete(
     values: Mapping[str, Any],
     stored: CodeSource | None,
     warm: bool,
+    readers: dict[str, list[BaseTask]],
 ) -> CodeSource:
-    """Check the dags, and give their steps the default volume and their scripts. Returns the code of the run."""
+    """Check the dags, give their steps the default volume and their scripts, and fill `Submission.readers`. Returns the
+    code of the run."""
     step = _first_step(dags)
     if step is not None:
         step._set_default_volumes(workflow, dags, values)
@@ -223,7 +240,11 @@ def _complete(
         callee._set_default_volumes(workflow, examples, values)
         is_stored = stored is not None or (workflow.script is not None and workflow.script.stored_in)
         code = code if is_stored else callee._add_possible_scripts(workflow, code)
-    return code if step is None else step._select_scripts(workflow, dags, values, code, is_stored=stored is not None)
+    if step is not None:
+        code = step._select_scripts(
+            workflow, dags, values, code, is_stored=stored is not None, callees=callees, readers=readers
+        )
+    return code
 
 
 def _first_step(dags: Sequence[Dag]) -> Any:

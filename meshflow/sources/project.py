@@ -1,13 +1,33 @@
 """The project folder of a workflow: the default volume of its steps, and the place of their scripts."""
 
 import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 
 from meshflow.interpreter import user_code
 from meshflow.interpreter.loaded_modules import is_installed
 from meshflow.sources.script import current_folder
 
+_root: ContextVar[str] = ContextVar("root", default="")
+
+
+@contextmanager
+def rooted_at(folder: str) -> Iterator[None]:
+    """Within the block, this folder above the script is the project folder (`tasks/project_root.py`)."""
+    token = _root.set(folder)
+    try:
+        yield
+    finally:
+        _root.reset(token)
+
 
 def project_folder(function: object = None) -> str:
+    """The folder of `rooted_at`, or else the `script_folder`."""
+    return _root.get() or script_folder(function)
+
+
+def script_folder(function: object = None) -> str:
     """The folder of the workflow script that is loaded now, or else of the file that defines the workflow function.
     For installed code and for the code of a notebook, the result is the current folder. For the calls of a task,
     the folder itself is given in place of the function."""

@@ -53,6 +53,7 @@ class LocalStaging(Staging):
         """Returns the folder in which the step works. Raises as `Staging.folder`."""
         self._inner = inner_tree([*map(str, files.inputs), *files.outputs])
         self.owned = self._step._owned_trees(files)
+        self.find_implicit = self._step._implicit_search(files)
         self._working_folder.make("")
         try:
             self._prepare(files.inputs, files.outputs, str(self.top), scripts)

@@ -26,10 +26,11 @@ from meshflow.models.workflow import Workflow
 from meshflow.packing.submission import CodeSource
 from meshflow.sources import importer
 from meshflow.sources.importer import origin_of_snapshot
-from meshflow.sources.project import key_in, project_folder
+from meshflow.sources.project import key_in, project_folder, script_folder
 from meshflow.sources.script import current_folder
 from meshflow.sources.snapshot import Snapshot
 from meshflow.sources.snapshot_builder import MAX_BYTES, MAX_FILES, is_environment, with_files
+from meshflow.tasks.input_selection import InputSelector
 from meshflow.volumes.keys import ALL, format_keys, is_tree
 from meshflow.volumes.patterns import Pattern
 from meshflow.volumes.places import folder_of
@@ -63,9 +64,12 @@ def with_scripts(
     code: CodeSource,
     *,
     is_stored: bool,
+    other_outputs: Sequence[str],
+    readers: dict[str, list[BaseTask]],
 ) -> CodeSource:
-    """Tell the steps their scripts, and return the code with these scripts. `is_stored`: another process has
-    packed the code, and this process imports from its snapshot."""
+    """Tell the steps their scripts and implicit inputs, and return the code with these scripts. `is_stored`: another
+    process has packed the code, and this process imports from its snapshot. `other_outputs` are those of the steps that
+    tasks may call. `readers` gets the steps that declare or mention a file, by its absolute path."""
     stored = "" if workflow.script is None else workflow.script.stored_in
     if is_stored:
         stored = NOWHERE if importer.active is None else importer.active.folder
@@ -82,6 +86,10 @@ def with_scripts(
             root = code.snapshot.roots.index(project)
             if sent := [key for key in keys if f"{root}/{key}" in code.snapshot.paths]:
                 step._take_scripts((project, root, tuple(sorted(sent))), selector.copy_of(project))
+    own = project_folder(next(iter(workflow.functions), None))
+    inputs = InputSelector(_enclosing(_project_of(workflow), [own, current_folder()]) or [own], selector.copy_of)
+    inputs.select_all(steps, arguments, other_outputs)
+    readers.update({path: [*each] for path, each in inputs.readers.items()})
     return code
 
 
@@ -97,6 +105,7 @@ def select_stored_scripts(
     for step, (folder, keys, _) in selector.select_all(tasks, steps, {}):
         if keys:
             step._take_scripts((folder, roots.index(folder), tuple(sorted(keys))), selector.copy_of(folder))
+    InputSelector([project], selector.copy_of).select_all(steps, {}, [ALL])  # The outputs of other calls are not known.
 
 
 def with_possible_scripts(workflow: Workflow, code: CodeSource) -> CodeSource:
@@ -187,7 +196,7 @@ def _source_paths(code: CodeSource, stored: str = "") -> list[str]:
 
 
 def _project_of(workflow: Workflow) -> str:
-    return project_folder(workflow.functions[0]) if workflow.script is None else str(workflow.script.path.parent)
+    return script_folder(workflow.functions[0]) if workflow.script is None else str(workflow.script.path.parent)
 
 
 def _enclosing(project: str, folders: Iterable[str]) -> list[str]:

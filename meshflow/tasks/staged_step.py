@@ -1,7 +1,8 @@
 """The files of a step: their names with the values of an attempt, and the working folder that has them."""
 
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
@@ -26,7 +27,9 @@ from meshflow.volumes.patterns import Pattern
 from meshflow.volumes.places import folder_of
 
 if TYPE_CHECKING:
+    from meshflow.dependencies.mentions import Mentions
     from meshflow.tasks.step_scripts import StepScripts
+    from meshflow.volumes.implicit_inputs import ImplicitInputs
     from meshflow.volumes.staging import Staging
 
 
@@ -47,6 +50,44 @@ class StagedStep(CallableStep):
     """For each of these steps with a log: its `_written`, of which the log is the last."""
     _scripts: tuple[str, int, tuple[str, ...]] | None = None
     """The fields of `StepScripts`; None: no script was submitted for the step."""
+    _wanted: tuple[tuple[str, ...], ...] = ()
+    """The fields of `Wanted`; empty: its code asks for no undeclared file."""
+    _project_files: tuple[str, ...] = ()
+    """Those of them whose absence no attempt records. They are in its fingerprint, so that a retry notices new ones."""
+    _started_scripts: tuple[str, ...] = ()
+    """The scripts that its command starts, and that were not submitted."""
+
+    def _take_wanted(self, **fields: Sequence[str]) -> None:
+        """Called at the submission, with fields of `Wanted`."""
+        vars(self).pop("_wanted", None)
+        if any(fields.values()):
+            from meshflow.volumes.implicit_inputs import Wanted  # Few steps need it.
+
+            self._wanted = tuple(Wanted(**{name: tuple(texts) for name, texts in fields.items()}))
+
+    def _take_started_scripts(self, keys: Sequence[str]) -> None:
+        """Called at the submission."""
+        vars(self).pop("_started_scripts", None)
+        if keys:
+            self._started_scripts = tuple(keys)
+
+    def _located_mentions(self, mentions: "Mentions", values: Mapping[str, object]) -> "Mentions":
+        """Called at the submission: the paths in its code, from the top of its working folder."""
+        return mentions
+
+    def _implicit_search(self, files: StepFiles) -> "Callable[[Staging], ImplicitInputs] | None":
+        """For `Staging.find_implicit`."""
+        return partial(self._implicit_inputs, files) if self._wanted else None
+
+    def _implicit_inputs(self, files: StepFiles, staging: "Staging") -> "ImplicitInputs":
+        from meshflow.volumes.implicit_inputs import ImplicitInputs, Wanted  # Few steps need it.
+
+        wanted = Wanted(*self._wanted)
+        storage = staging.storage if any(wanted._replace(unavailable=())) else None
+        inputs = [*map(str, files.inputs), *(name.text for name in self._inputs if not name.is_one_placeholder)]
+        outputs = [*files.outputs, *filter(None, [files.log])]
+        scripts = self._submitted_scripts().keys if self._scripts else ()
+        return ImplicitInputs(self.name, wanted, storage, inputs, outputs, scripts)
 
     def _take_scripts(self, scripts: tuple[str, int, tuple[str, ...]], folder: str) -> None:
         """Called at the submission, during which the scripts are in `folder`."""
@@ -238,6 +279,7 @@ class StagedStep(CallableStep):
             self._check_volume()
         staging = self._staging(data, self._optional_keys(files))
         staging.owned = self._owned_trees(files)
+        staging.find_implicit = self._implicit_search(files)
         with staging.folder(files.inputs, files.outputs, report, scripts) as folder:
             if files.log is None or self._volume is None:
                 yield folder, None

@@ -65,12 +65,14 @@ _NOT_FINGERPRINTED = (
         "_is_behind_group",
         "_chosen",
         "_scripts",
+        "_wanted",
+        "_started_scripts",
     ),
 )
 
 _NOT_IN_RECEIPTS = (
     *("_volume", "_lists", "declared_inputs", "_own_env", "_job_env", "flow_env", "_commands", "_workflow_values"),
-    *("_cpus", "_memory_bytes", "_time_limit_s", "_runtime"),
+    *("_cpus", "_memory_bytes", "_time_limit_s", "_runtime", "_project_files"),
 )
 """Where it runs and with which limits, and what `receipt_values` has."""
 
@@ -308,13 +310,25 @@ class Step(StagedStep):
         code: "CodeSource",
         *,
         is_stored: bool,
+        callees: Sequence[BaseTask],
+        readers: dict[str, list[BaseTask]],
     ) -> "CodeSource":
         from meshflow.tasks.script_selection import with_scripts  # Task processes do not need it.
 
         tasks = [task for dag in dags for task in dag.tasks]
+        steps = [task for task in tasks if isinstance(task, Step)]
+        outputs = [name.text for task in callees if isinstance(task, Step) for name in task._outputs]
         return with_scripts(
-            workflow, tasks, [task for task in tasks if isinstance(task, Step)], arguments, code, is_stored=is_stored
+            workflow, tasks, steps, arguments, code, is_stored=is_stored, other_outputs=outputs, readers=readers
         )
+
+    @staticmethod
+    def _root_above(workflow: "Workflow", dags: Sequence[Dag], arguments: Mapping[str, object]) -> str:
+        from meshflow.sources.project import project_folder  # Task processes do not need these.
+        from meshflow.tasks.project_root import root_above
+
+        steps = [task for dag in dags for task in dag.tasks if isinstance(task, Step)]
+        return root_above(project_folder(next(iter(workflow.functions), None)), steps, arguments)
 
     @staticmethod
     def _add_possible_scripts(workflow: "Workflow", code: "CodeSource") -> "CodeSource":
@@ -404,6 +418,16 @@ class Step(StagedStep):
     def executor(self) -> StepExecutor | None:
         """The given executor; None is the default of its kind."""
         return self._executor
+
+    @property
+    def given_names(self) -> set[str]:
+        """The names of the values that it gets, as placeholders or as keyword arguments."""
+        return {*(self.value_names or ()), *self._keywords}
+
+    @property
+    def unsent_scripts(self) -> tuple[str, ...]:
+        """The scripts that its command starts, and that only its inputs can provide. An image may have others."""
+        return self._started_scripts if "subprocess" in self.KINDS else ()
 
     @property
     def volume(self) -> Volume | None:
@@ -558,8 +582,12 @@ class Step(StagedStep):
 
         Raises: as `files` and `_staged`.
         """
-        inputs = self.files(data, store).inputs
-        checksums: list[object] = [*sorted(self._staging(data).checksums(inputs).items())] if inputs else []
+        files = self.files(data, store)
+        checksums: list[object] = []
+        if files.inputs or self._wanted:
+            staging = self._staging(data)
+            staging.find_implicit = self._implicit_search(files)
+            checksums += sorted(staging.checksums(files.inputs).items())
         checksums += self._input_order(data, store).items()
         if not self.has_declared_inputs_only:
             return super().cache_inputs(data, store), checksums, *([self._bound.rows.row] if self._bound else [])

@@ -19,7 +19,7 @@ is_ordinary = re.compile(r"[^/.~\0][^/\0]*(?:/[^/.\0][^/\0]*)*").fullmatch
 _MAX_LISTED = 20
 _BRACES = re.compile(r"(?<!\$)\{([A-Za-z_]\w*)\}(?=(\w?))", re.ASCII)
 _in_cache = re.compile(r"(?:^|/)(?:__pycache__|\.ipynb_checkpoints)/").search
-_is_litter = re.compile(r"(?:^|/)(?:\.(?:cache|config|java|\w+_cache)/|\.nfs\w+$|\.Rhistory$)").search
+_is_litter = re.compile(r"(?:^|/)(?:\.(?:cache|config|java|venv|\w+_cache)/|\.nfs\w+$|\.Rhistory$)").search
 _PLACEHOLDER = re.compile(r"\$\w+|\$\{\w+\}")
 
 

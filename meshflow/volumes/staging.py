@@ -20,8 +20,9 @@ from functools import lru_cache, partial
 from itertools import chain, filterfalse
 from pathlib import Path
 from stat import S_ISLNK, S_ISREG, S_IXUSR
-from typing import BinaryIO, NamedTuple, Protocol
+from typing import TYPE_CHECKING, BinaryIO, NamedTuple, Protocol
 
+from meshflow.dependencies import interim
 from meshflow.dependencies.observer import observer
 from meshflow.dependencies.states import status, status_of
 from meshflow.errors import MeshflowError, UsageError
@@ -56,6 +57,9 @@ from meshflow.volumes.receipt import File
 from meshflow.volumes.storage import Access, Draft, FileChanged, MissingFile, Storage, VolumeFailed
 from meshflow.volumes.volume import Volume
 from meshflow.volumes.working_folder import Layout, WorkingFolder, retain_on_failure, retain_orphans
+
+if TYPE_CHECKING:
+    from meshflow.volumes.implicit_inputs import ImplicitInputs
 
 _log = logging.getLogger(__name__)
 
@@ -121,6 +125,9 @@ class Staging:
     """The tree in it in which the step works."""
     owned: Mapping[str, Sequence[str]] = {}
     """The output folders that the step creates itself, each with the files there that it does not replace."""
+    find_implicit: "Callable[[Staging], ImplicitInputs] | None" = None
+    """Searches the files that the step gets without declaring them; None: it asks for none."""
+    _withheld: Collection[str] = ()
 
     def __init__(
         self,
@@ -166,6 +173,7 @@ class Staging:
         """The checksums of the copies that have the present second as their time, which a change would keep."""
         self._external_inputs: dict[str, None] = {}
         """The keys of the inputs that no step has made."""
+        self._implicit: set[str] = set()
         self._masters: list[_Master] = []
         self.sizes: dict[str, int] = {}
         """The sizes of the inputs and outputs in bytes, by their names, as soon as they exist."""
@@ -231,6 +239,11 @@ class Staging:
         for key in scripts:
             if f"{folder}/{key}" not in self._inputs and not self._is_output(key):
                 self._stage_script(key, key, folder)
+        for key in self._implicit_keys():
+            if f"{folder}/{key}" not in self._inputs:
+                self.sizes[key] = 0
+                self._implicit.add(key)
+                self._stage_external(key, self.storage, key, folder)
         if self._masters:
             self._stage_sources(folder)
         if self._copy_inputs:
@@ -238,12 +251,32 @@ class Staging:
         for key in outputs:
             self._make_folders(max(filterfalse(self._is_owned, trees_of(key)), default="") if self.owned else key)
 
+    def _implicit_keys(self) -> Sequence[str]:
+        if self.find_implicit is None:
+            return ()
+        found = self.find_implicit(self)
+        self._withheld = found.withheld
+        return found.keys
+
+    def _tell_missed(self, folder: str) -> None:
+        """Name the files of the project that the step has asked for in vain."""
+        missed = {*self._withheld}
+        if (paths := interim.failed_lookups()) and folder_of(self._volume) is not None:
+            keys = {path.removeprefix(f"{folder}/") for path in paths if path.startswith(f"{folder}/")}
+            keys = {key for key in keys if not self._is_output(key) and not is_scratch(key, self._scratch)}
+            missed.update(filter(self.storage.exists, keys))
+        if missed := {key for key in missed if not os.path.lexists(f"{folder}/{key}")}:
+            remarks.tell(Topic.MISSED_FILE, self._task, format_keys(missed, 3))
+
     def _is_owned(self, key: str) -> bool:
         return any(covers(tree, key) for tree in self.owned)
 
     def _finish(self, outputs: Sequence[str], report: str | None, folder: str) -> None:
         if problem := self._changed_link():
             raise FileChanged(problem)
+        if run_folders.active is not None:
+            run_folders.active.check_running_task()
+        self._tell_missed(folder)
         produced = self._publish_outputs(outputs, folder) if outputs else {}
         is_output = report is None or any(covers(key, report) for key in outputs)
         if not is_output and (problem := self._save_report(report, folder)):
@@ -527,7 +560,7 @@ class Staging:
         Raises: as `folder`.
         """
         found: dict[str, File] = {}
-        for each in inputs:
+        for each in [*inputs, *self._implicit_keys()]:
             produced, is_complete = self._made_earlier(each)
             for key, ref in produced.items():
                 found[key] = File(FileState(ref.size, ref.sha256), ref.mode)
@@ -571,7 +604,7 @@ class Staging:
 
     def _links_to(self, storage: Storage, key: str) -> bool:
         """A step that declares an input as an output too is going to change it."""
-        if self._copy_inputs or storage.folder is None:
+        if self._copy_inputs or storage.folder is None or key in self._implicit:
             return False
         return not self._is_output(key)
 

@@ -33,6 +33,25 @@ def flow():
 """
 
 
+IN_PROJECT = """
+from meshflow import ShellTask, workflow
+
+@workflow(cache=True)
+def flow():
+    command = "test -e gain && cat gain conf/*.ini > settings || true > settings"
+    ShellTask("read", command, outputs=["settings"], queue="far")()
+"""
+
+BY_ABSOLUTE_PATH = """
+from pathlib import Path
+from meshflow import ShellTask, workflow
+
+@workflow
+def flow():
+    ShellTask("add", f"echo >> {Path(__file__).parent}/gain && touch wrong", outputs=["wrong"], queue="far")()
+"""
+
+
 def test_a_node_that_does_not_see_the_folder_reads_writes_and_keeps_results(mesh, tmp_path, monkeypatch):
     data = mesh.work / "data"
     (data / "raw").mkdir(parents=True)
@@ -57,6 +76,20 @@ def test_a_node_that_does_not_see_the_folder_reads_writes_and_keeps_results(mesh
         assert done.returncode == 0, done.stdout + done.stderr
         assert (data / "all").read_text().split() == ["1", "2", line]
     assert "2 ran, 1 kept" in done.stdout + done.stderr
+
+    (data / "flow.py").write_text(IN_PROJECT)
+    (data / "conf").mkdir()
+    (data / "gain").write_text("3 ")
+    for line in ("first", "second"):
+        (data / "conf/a.ini").write_text(line)
+        done = mesh.cli("submit", str(data / "flow.py"), "--follow")
+        assert done.returncode == 0, done.stdout + done.stderr
+        assert (data / "settings").read_text() == f"3 {line}"
+
+    (data / "flow.py").write_text(BY_ABSOLUTE_PATH)
+    done = mesh.cli("submit", str(data / "flow.py"), "--follow")
+    assert f"has used {data}/gain on this host" in done.stdout + done.stderr
+    assert not (data / "wrong").exists()
 
     refused = mesh.cli("rebind", str(data), "--from", "other", "--to", home.member.host)
     assert refused.returncode != 0

@@ -1,0 +1,214 @@
+"""At a submission: tells each step with files which undeclared files it asks for (`volumes/implicit_inputs.py`).
+
+Only a step whose volume is the project folder can get them. Any other step names those that the project has.
+"""
+
+import json
+import os
+import posixpath
+import re
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from functools import cache
+from pathlib import PurePath
+from typing import TYPE_CHECKING, NamedTuple
+
+from meshflow.dependencies import python_mentions
+from meshflow.dependencies.mentions import EVERYTHING, CommandMentions, Mentions
+from meshflow.dependencies.named_files import read_text
+from meshflow.dependencies.scripts import _MAGIC, SUFFIXES, ScriptReader
+from meshflow.tasks import settings_files
+from meshflow.volumes.keys import ALL, RESERVED, is_outside, is_tree
+from meshflow.volumes.patterns import Pattern
+from meshflow.volumes.places import folder_of
+
+if TYPE_CHECKING:
+    from meshflow.tasks.step import Step
+
+_MAX_ABSENT = 40
+"""Each attempt looks for so many files that do not exist at the submission."""
+
+_is_file_name = re.compile(r"(?:[\w.@+-]+/)*[\w.@+-]*\.[A-Za-z]\w{0,11}").fullmatch
+
+
+class _Use(NamedTuple):
+    """What is known of one step."""
+
+    step: "Step"
+    inputs: set[str]
+    outputs: set[str]
+    """Texts for `Pattern`."""
+    mentions: Mentions
+    scripts: dict[str, Mentions]
+    """What each of its scripts has added to the `mentions`."""
+
+
+class InputSelector:
+    """For the steps of one workflow."""
+
+    def __init__(self, projects: Sequence[str], copy_of: Callable[[str], str]) -> None:
+        """`projects` are the folders that count as the project. `copy_of` gives the folder with their scripts."""
+        self._projects = projects
+        self._copy_of = copy_of
+        self._of_function = cache(python_mentions.of_function)
+        self._of_script = cache(_of_script)
+        self._hidden_files = cache(settings_files.other_hidden_files)
+        self._real = cache(os.path.realpath)
+        self._is_file = cache(os.path.isfile)
+        self._is_folder = cache(os.path.isdir)
+        self._outputs_for = cache(self._find_outputs)
+        self._is_declared = cache(self._find_declaration)
+        self._inputs: set[str] = set()
+        self._outputs: dict[str, Pattern] = {}
+        """Those of all steps."""
+        self.readers: dict[str, list[Step]] = {}
+        """The steps that declare or mention a file, by its absolute path."""
+
+    def select_all(self, steps: Sequence["Step"], arguments: Mapping[str, object], outputs: Iterable[str] = ()) -> None:
+        """Call this once, when the steps have their scripts. `outputs` are patterns for the files of further steps."""
+        uses = [self._use_of(step, arguments) for step in steps if step.has_files and step._job_role != "builtin"]
+        self._inputs = {text for use in uses for text in use.inputs}
+        written = {*outputs, *(text for use in uses for text in use.outputs)}
+        self._outputs = {text: Pattern(text) for text in sorted(written)}
+        pattern_counts = Counter(text for use in uses for text in use.mentions.patterns)
+        script_counts = Counter(key for use in uses for key in use.scripts)
+        for use in uses:
+            for key, shared in use.scripts.items():
+                if script_counts[key] > 1:
+                    self._drop_files_of_others(use.mentions, shared)
+            self._select(use, {text for text in use.mentions.patterns if pattern_counts[text] == 1})
+
+    def _use_of(self, step: "Step", arguments: Mapping[str, object]) -> _Use:
+        values = step._known_values(arguments)
+        found = CommandMentions().read(step._foreseen_commands(values))
+        if (function := getattr(step, "_function", None)) is not None:
+            found.update(self._of_function(function))
+            for value in (*step._arguments, *step._keywords.values()):
+                if isinstance(value, str | PurePath):
+                    found.add_path(str(value))
+        project, _, keys = step._scripts or (self._projects[0], 0, ())
+        copy = self._copy_of(project)
+        if function is not None and (named := [name for name in found.names if name.endswith(SUFFIXES)]):
+            copy = project  # The scripts of a function are read from the volume.
+            keys = tuple(ScriptReader(project, {}, project).read([("python", name) for name in named]))
+            found.names.update(keys)
+        modules = frozenset(part for key in keys for part in key.removesuffix(".py").split("/"))
+        scripts = {key: self._of_script(copy, key, modules) for key in keys}
+        for each in scripts.values():
+            found.update(each)
+        for text in [*found.inline_python]:
+            found.update(python_mentions.of_source(text, "", modules))
+        if step._scripts:
+            found.names.difference_update(keys)
+            found.started_scripts = [key for key in found.started_scripts if key not in keys]
+        inputs = {text for name in step._inputs for text in name.patterns(values)}
+        outputs = {text for name in (*step._outputs, *step._saved_names) for text in name.patterns(values)}
+        return _Use(step, inputs, outputs, step._located_mentions(found, values), scripts)
+
+    def _drop_files_of_others(self, mentions: Mentions, shared: Mentions) -> None:
+        """A script that several steps share names the outputs of all, and computes the names of their inputs."""
+        mentions.names -= {name for name in shared.names if name in self._outputs}
+        mentions.guesses -= {text for text in shared.guesses if self._is_declared(text)}
+
+    def _find_declaration(self, text: str) -> bool:
+        return any(map(Pattern(text).covers, (*self._inputs, *self._outputs)))
+
+    def _find_outputs(self, text: str) -> list[str]:
+        """The outputs that may include a file of this name or pattern."""
+        pattern = Pattern(text)
+        if pattern.wildcards or is_tree(text):
+            return [key for key, each in self._outputs.items() if key == ALL or each.may_overlap(pattern)]
+        return [key for key, each in self._outputs.items() if key == ALL or each.covers(text)]
+
+    def _select(self, use: _Use, required: set[str]) -> None:
+        step = use.step
+        mentions = use.mentions
+        volume = folder_of(step.volume)
+        has_project = volume is not None and self._real(volume) in self._projects
+        top = volume if volume is not None and has_project else self._projects[0]
+        for name in use.inputs | (mentions.names - mentions.written):
+            path = os.path.normpath(os.path.join(volume or top, name)) + "/" * (is_tree(name) and name != ALL)
+            self.readers.setdefault(path, []).append(step)
+
+        declared = (use.inputs | use.outputs) - {ALL}
+        names = {*filter(_is_key, mentions.names - mentions.written - declared)}
+        settings = settings_files.settings_of(mentions) - declared
+        present = {name for name in names | settings if self._is_file(f"{top}/{name}")}
+        others = [folder for folder in self._projects if folder != top]
+        elsewhere = {x for x in (names | settings) - present for folder in others if self._is_file(f"{folder}/{x}")}
+        vars(step).pop("_project_files", None)  # The step of a `Dag` may have been submitted before.
+        step._take_started_scripts([key for key in mentions.started_scripts if _is_key(key)])
+        patterns = {*filter(_is_key, mentions.patterns)}
+        if not has_project:
+            matched = [text for text in patterns if _has_undeclared_match(top, text, declared)]
+            step._take_wanted(unavailable=sorted({*present, *elsewhere, *matched}))
+            return
+
+        absent = sorted(filter(_is_file_name, names - present), key=lambda name: ("/" not in name, name))
+        asked = [*(present - settings), *absent[:_MAX_ABSENT]]
+        guesses = self._guesses(mentions, top, declared)
+        hidden = self._hidden_files(top) - declared if mentions.uses_tools else set()
+        if not (asked or settings or hidden or guesses or patterns - {EVERYTHING}):
+            step._take_wanted(unavailable=sorted(elsewhere))
+            return
+        unusable = settings_files.unusable(top, settings)
+        wanted = (*asked, *settings, *hidden, *guesses, *(patterns - {EVERYTHING}))
+        step._take_wanted(
+            settings=sorted((settings | hidden) - unusable),
+            names=sorted(asked),
+            patterns=sorted(patterns),
+            required=sorted(required & patterns),
+            guesses=sorted(guesses),
+            outputs=sorted({output for text in wanted for output in self._outputs_for(text)}),
+            unavailable=sorted(unusable | elsewhere),
+        )
+        if unwatched := hidden | {name for name in present - settings if not _is_file_name(name)}:
+            step._project_files = tuple(sorted(unwatched))
+
+    def _guesses(self, mentions: Mentions, top: str, declared: set[str]) -> set[str]:
+        """Those that are in a folder of the project, and mean no file of the step."""
+        texts = filter(_is_key, mentions.guesses | settings_files.package_folders(mentions))
+        patterns = [Pattern(text) for text in texts if text.rstrip("/") not in {*mentions.written, *declared}]
+        existing = [each for each in patterns if self._is_folder(f"{top}/{each.top}")]
+        return {each.text for each in existing if not any(map(each.covers, declared))}
+
+
+def _is_key(path: str) -> bool:
+    return not is_outside(path) and path.partition("/")[0] != RESERVED
+
+
+def _has_undeclared_match(folder: str, text: str, declared: Iterable[str]) -> bool:
+    pattern = Pattern(text)
+    if not pattern.top or any(pattern.covers(name) or (is_tree(name) and text.startswith(name)) for name in declared):
+        return False
+    return os.path.isdir(f"{folder}/{pattern.top}")
+
+
+def _of_script(folder: str, key: str, modules: frozenset[str]) -> Mentions:
+    path = f"{folder}/{key}"
+    if key.endswith(".ipynb"):
+        return _of_notebook(path, modules)
+    text = read_text(path)
+    first_line = text.partition("\n")[0] if text.startswith("#!") else ""
+    if key.endswith(".py") or "python" in first_line:
+        return python_mentions.of_source(text, key, modules)
+    if key.endswith((".sh", ".bash", ".zsh")) or first_line.endswith("sh"):
+        beside = posixpath.dirname(key) or "."
+        return CommandMentions().read([text.replace('$(dirname "$0")', beside).replace("$(dirname $0)", beside)])
+    found = Mentions(uses_tools=True)
+    found.add_text(text)
+    if "Rscript" in first_line or key.lower().endswith((".r", ".rmd")):
+        found.words.add("R")
+    return found
+
+
+def _of_notebook(path: str, modules: frozenset[str]) -> Mentions:
+    found = Mentions(uses_tools=True)
+    with suppress(OSError, ValueError, LookupError, TypeError), open(path, "rb") as file:
+        notebook = json.load(file)
+        text = "\n".join("".join(cell["source"]) for cell in notebook["cells"] if cell["cell_type"] == "code")
+        found.update(python_mentions.of_source(_MAGIC.sub(r"\1pass", text), "", modules))
+        found.update(CommandMentions().read([line for _, line in _MAGIC.findall(text)]))
+        found.words.add(notebook["metadata"]["kernelspec"]["name"])
+    return found

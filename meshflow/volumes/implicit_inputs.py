@@ -1,0 +1,142 @@
+"""The files of the project that a step gets without declaring them. `tasks/input_selection.py` says what it asks for.
+
+Invariants:
+1. They are inputs like the declared ones: in the key of the step, and read from the volume by each attempt.
+2. None is an output of a step, because it could be left from an earlier run.
+3. A listing that has declared files of the step gets no others.
+4. The user is told of a file that the project has and the step does not get.
+"""
+
+from collections.abc import Collection, Sequence
+from functools import cached_property
+from typing import NamedTuple
+
+from meshflow.dependencies.states import status_of
+from meshflow.protocol.dependencies import Kind
+from meshflow.volumes.keys import ALL, covering, format_keys, is_tree
+from meshflow.volumes.patterns import Pattern, escape
+from meshflow.volumes.storage import MissingFile, Storage
+
+MAX_FILES = 1000
+MAX_BYTES = 256 * 1024 * 1024
+"""The limits for one name or pattern. More is data, which each step would copy."""
+
+_TOO_LARGE = "it is too large to be copied without a declaration"
+_HAS_OUTPUTS = "it includes outputs of steps"
+
+
+class Wanted(NamedTuple):
+    """What the code of a step asks for. A step stores these fields as a plain tuple, which earlier versions load."""
+
+    settings: tuple[str, ...] = ()
+    names: tuple[str, ...] = ()
+    patterns: tuple[str, ...] = ()
+    """What it lists or searches, as texts for `Pattern`."""
+    required: tuple[str, ...] = ()
+    """Those of the `patterns` without whose files it does not start."""
+    guesses: tuple[str, ...] = ()
+    """Patterns for the names that it computes."""
+    outputs: tuple[str, ...] = ()
+    """The patterns for what the steps of its workflow write."""
+    unavailable: tuple[str, ...] = ()
+    """Files of the project that it cannot get."""
+
+
+class ImplicitInputs:
+    """Those of one attempt. Creating the object searches the volume, and records what the search depends on."""
+
+    def __init__(
+        self,
+        task: str,
+        wanted: Wanted,
+        storage: Storage | None,
+        inputs: Collection[str],
+        outputs: Collection[str],
+        scripts: Collection[str],
+    ) -> None:
+        """`inputs` and `outputs` are the declared names, with and without their values. `scripts` were submitted.
+
+        Raises:
+            MissingFile: a required pattern cannot be supplied.
+        """
+        self.keys: list[str] = []
+        self.withheld = {*wanted.unavailable}
+        self._task = task
+        self._wanted = wanted
+        self._has_inputs = bool(inputs)
+        self._declared = {*inputs, *outputs} - {ALL}
+        if storage is None:
+            return
+        self._storage = storage
+        self._listings = [each for each in map(Pattern, wanted.patterns) if self._is_for_declared(each)]
+        for name in dict.fromkeys((*wanted.settings, *wanted.names)):
+            self._add_name(name)
+        for pattern in map(Pattern, (*wanted.patterns, *wanted.guesses)):
+            if not self._is_for_declared(pattern):
+                self._add_pattern(pattern)
+        self.keys = [key for key in dict.fromkeys(self.keys) if key not in scripts]
+
+    def _add_name(self, name: str) -> None:
+        if self._is_declared(name):
+            return
+        is_output = escape(name) in self._wanted.outputs if name in self._wanted.settings else self._is_output(name)
+        if not self._storage.exists(name):
+            if not is_output:
+                self._storage.record(Kind.INPUTS, ALL + escape(name), "")
+        elif is_output or self._is_listed(name) or self._is_too_large([name]):
+            self.withheld.add(name)
+        else:
+            self.keys.append(name)
+
+    def _add_pattern(self, pattern: Pattern) -> None:
+        is_folder = is_tree(pattern.text)
+        found = self._storage.keys_below(pattern.literals[0]) if is_folder else pattern.search(self._storage)
+        keys = [key for key in found if not self._is_declared(key)]
+        problem = _TOO_LARGE if self._is_too_large(keys) else _HAS_OUTPUTS if any(map(self._is_output, keys)) else ""
+        if problem and pattern.text in self._wanted.required:
+            raise MissingFile(
+                f"task {self._task!r} was not started: it uses {pattern.text!r} ({format_keys(keys, 3)}), and "
+                f"{problem}; declare {pattern.text!r} in inputs=",
+                is_host_fault=False,
+            )
+        may_mean_own_files = self._has_inputs and not pattern.top  # As in `unzip a.zip; cat *.csv`.
+        if problem or may_mean_own_files:
+            self.withheld.update(keys[:MAX_FILES])
+            return
+        name = pattern.literals[0] if is_folder else ALL + pattern.text
+        self._storage.record(Kind.INPUTS, name, "\n".join(sorted(found)))
+        self.withheld.update(filter(self._is_listed, keys))
+        self.keys += [key for key in keys if key not in self.withheld]
+
+    def _is_declared(self, key: str) -> bool:
+        return not self._declared.isdisjoint(covering(key))
+
+    def _is_for_declared(self, pattern: Pattern) -> bool:
+        if pattern.text == "*" or self._is_declared(pattern.top):
+            return True
+        return any(map(pattern.covers, self._declared))
+
+    def _is_listed(self, key: str) -> bool:
+        return any(each.covers(key) for each in self._listings)
+
+    @cached_property
+    def _outputs(self) -> list[Pattern]:
+        return [*map(Pattern, self._wanted.outputs)]
+
+    def _is_output(self, key: str) -> bool:
+        return any(each.text == ALL or each.covers(key) for each in self._outputs)
+
+    def _is_too_large(self, keys: Sequence[str]) -> bool:
+        total_bytes = 0
+        for key in keys if len(keys) <= MAX_FILES else ():
+            total_bytes += self._size_bytes(key)
+            if total_bytes > MAX_BYTES:
+                return True
+        return len(keys) > MAX_FILES
+
+    def _size_bytes(self, key: str) -> int:
+        if self._storage.folder is None:
+            state = self._storage.state(key)
+            return 0 if state is None else state.size
+        found = status_of(f"{self._storage.folder}/{key}")
+        return 0 if found is None else found.st_size

@@ -1,0 +1,298 @@
+"""Steps get the files of the project that their code names, and the settings files of their tools."""
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import nullcontext
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import meshflow
+from meshflow.client.argument_sources import layers_of, with_sources
+from meshflow.client.client import Client
+from meshflow.client.load_task import with_loader
+from meshflow.config.parameter_files import CommandArguments
+from meshflow.errors import UsageError
+from meshflow.protocol.records import State
+from meshflow.session.runs.provenance import provenance
+from tests.patience import PATIENCE_S
+from tests.volumes.pipelines import ran
+from tests.volumes.test_project_scripts import CELL, NOTEBOOK, completed, packed, write
+
+pytestmark = pytest.mark.system
+
+FILES = {
+    "settings.ini": "[fit]\ngain = 3\n",
+    "exclude.txt": "b\n",
+    "VERSION": "7\n",
+    ".env": "TOKEN=hidden-value\n",
+    ".toolrc": "tool\n",
+    ".gitignore": "out\n",
+    ".Rprofile": "options(digits = 3)\n",
+    "matplotlibrc": "savefig.dpi: 300\n",
+    "pyproject.toml": "[project]\n",
+    "uv.lock": "version = 1\n",
+    "data/a.csv": "1\n",
+    "data/b.csv": "2\n",
+    "data/deep/c.csv": "3\n",
+    "conf/x.json": "[1]",
+    "scripts/beside.cfg": "beside",
+    "scripts/helper.py": "import os\nFOUND = os.path.exists('exclude.txt')",
+    "scripts/check.sh": 'if [ -f exclude.txt ]; then cat data/*.csv "conf/x.json"; fi',
+    "scripts/list.R": 'cat(list.files("data"), file.exists(file.path("conf", "x.json")), format(pi))',
+}
+IMPORTS = "import configparser, glob, os, subprocess\nfrom pathlib import Path\nCONF = Path('conf')\n"
+EXPRESSIONS = {
+    "ini": "configparser.ConfigParser().read('settings.ini')",
+    "exists": "os.path.exists('exclude.txt')",
+    "absent": "os.path.exists('include.txt')",
+    "bare": "Path('VERSION').is_file()",
+    "dotted": "os.path.isfile('./conf/x.json')",
+    "joined": "os.path.exists(os.path.join('conf', 'x.json'))",
+    "constant": "(CONF / 'x.json').exists()",
+    "formatted": "[os.path.exists(f'data/{name}.csv') for name in 'az']",
+    "pattern": "sorted(glob.glob('data/*.csv'))",
+    "question": "sorted(glob.glob('data/?.csv'))",
+    "method": "sorted(Path('data').glob('*.csv'))",
+    "recursive": "sorted(Path('data').rglob('*.csv'))",
+    "stars": "sorted(glob.glob('data/**/*.csv', recursive=True))",
+    "listdir": "sorted(os.listdir('data'))",
+    "iterdir": "sorted(CONF.iterdir())",
+    "child": "subprocess.getoutput('cat exclude.txt')",
+    "script": "subprocess.getoutput('sh scripts/check.sh')",
+}
+SCRIPTS = {
+    **{name: f"{IMPORTS}print({text})" for name, text in EXPRESSIONS.items()},
+    "module": "import helper\nprint(helper.FOUND)",
+    "file": f"{IMPORTS}print((Path(__file__).parent / 'beside.cfg').exists())",
+    "root": f"{IMPORTS}print((Path(__file__).resolve().parents[1] / 'exclude.txt').exists())",
+}
+COMMANDS = {
+    **{f"py_{name}": f"{sys.executable} scripts/use_{name}.py" for name in SCRIPTS},
+    "test": "test -e exclude.txt && echo yes || echo no",
+    "cat": "cat data/*.csv",
+    "folder": "ls data",
+    "cd": "(cd conf && cat x.json)",
+    "redirect": "wc -l < exclude.txt",
+    "source": ". ./.env; printenv HOME | wc -l",
+    "shell": "sh scripts/check.sh",
+    "inline": f"{sys.executable} -c \"import os; print(os.path.exists('exclude.txt'))\"",
+}
+if find_spec("matplotlib"):
+    COMMANDS["plot"] = f"{sys.executable} -c \"import matplotlib; print(matplotlib.rcParams['savefig.dpi'])\""
+if shutil.which("Rscript"):
+    COMMANDS["r"] = "Rscript scripts/list.R"
+
+
+@pytest.fixture(scope="module")
+def client() -> Iterator[Client]:
+    with meshflow.local(2) as client:
+        yield client
+
+
+@pytest.fixture
+def top(tmp_path: Path) -> Path:
+    write(tmp_path / "project", FILES | {f"scripts/use_{name}.py": text for name, text in SCRIPTS.items()})
+    return tmp_path / "project"
+
+
+def step(name: str, command: str, more: str = "") -> str:
+    return f"ShellTask({name!r}, {f'( {command} ) > out/{name}'!r}, outputs=['out/{name}'], {more})()"
+
+
+def run(client: Client, top: Path, *lines: str) -> Any:
+    return client.submit_packed(packed(top, *lines))
+
+
+def notes(run: Any) -> str:
+    return repr(completed(run).notes)
+
+
+def outputs(top: Path) -> dict[str, bytes]:
+    return {path.name: path.read_bytes() for path in (top / "out").iterdir()}
+
+
+def test_commands_write_what_they_write_in_the_project(client: Client, top: Path) -> None:
+    expected = {name: subprocess.check_output(text, shell=True, cwd=top) for name, text in COMMANDS.items()}
+    done = run(client, top, *(step(name, text) for name, text in COMMANDS.items()))
+    assert "have not got" not in notes(done)
+    assert outputs(top) == expected
+    assert "hidden-value" not in repr(provenance(client, done.view()))
+
+
+def test_functions_write_what_they_write_in_the_project(client: Client, top: Path) -> None:
+    lines = IMPORTS.splitlines()
+    for name, text in EXPRESSIONS.items():
+        lines += [f"@task(outputs=['out/{name}'])", f"def {name}():"]
+        lines += [f"    Path('out/{name}').write_text(str({text}) + '\\n')", f"{name}()"]
+    completed(run(client, top, *lines))
+    direct = {name: [sys.executable, f"scripts/use_{name}.py"] for name in EXPRESSIONS}
+    assert outputs(top) == {name: subprocess.check_output(words, cwd=top) for name, words in direct.items()}
+
+
+@pytest.mark.parametrize("again", ["submit", "retry"])
+def test_a_change_repeats_the_steps_that_use_the_file(client: Client, top: Path, again: str) -> None:
+    names = ("py_ini", "py_absent", "py_pattern", "test")
+    write(top, {"bin/tool": "#!/bin/sh\necho", "bin/uv": "#!/bin/sh\necho"})
+    path = f"env={{'PATH': '{top}/bin:/usr/bin:/bin'}}"
+    tools = [step(name, name, path) for name in ("tool", "uv")]
+    last = completed(run(client, top, *(step(name, COMMANDS[name]) for name in names), *tools))
+    for name, text, repeated in [
+        (".gitignore", "other", set()),
+        ("settings.ini", "[other]", {"py_ini"}),
+        ("include.txt", "", {"py_absent"}),
+        ("data/c.csv", "", {"py_pattern"}),
+        ("exclude.txt", None, {"test"}),
+        (".toolrc", "edited", {"tool", "uv"}),
+        (".newrc", "", {"tool", "uv"}),
+        ("uv.lock", "edited", {"uv"}),
+    ]:
+        if text is None:
+            (top / name).unlink()
+        else:
+            write(top, {name: text})
+        plan = meshflow.dry_run(str(top / "flow.py"))
+        assert {each.step for each in plan.tasks if each.prospect != "kept"} == repeated, name
+        if again == "submit":
+            last = run(client, top)
+        elif repeated:
+            last = last.retry()
+        else:
+            continue
+        assert ran(completed(last)).keys() == repeated, name
+
+
+def test_a_step_that_lists_its_inputs_gets_no_others(client: Client, top: Path) -> None:
+    write(top, {"a.txt": "a\n"})
+    done = run(
+        client,
+        top,
+        step("top", "cat *.txt", "inputs=['a.txt']"),
+        step("below", "cat data/*.csv", "inputs=['data/a.csv']"),
+        step("named", "test -e exclude.txt; cat *.txt", "inputs=['a.txt']"),
+        step("all", "nproc > /dev/null; env ls -A", "inputs=['a.txt']"),
+    )
+    assert "named (exclude.txt)" in notes(done)
+    assert outputs(top) == {"top": b"a\n", "below": b"1\n", "named": b"a\n", "all": b"a.txt\nout\n"}
+
+
+def test_no_step_gets_old_outputs(client: Client, top: Path) -> None:
+    write(top, {"out/own": "old", "out/other": "old", "new.txt": "old"})
+    done = run(
+        client,
+        top,
+        "ShellTask('own', 'echo new >> out/own; cat out/own', outputs=['out/own'])()",
+        step("other", "cat out/own || echo none"),
+        "ShellTask('any', 'cat new.txt; echo new | tee -a new.txt', outputs=['./'])()",
+    )
+    assert "other (out/own)" in notes(done)
+    assert "new.txt" not in notes(done)
+    assert outputs(top) == {"own": b"new\n", "other": b"none\n"}
+    assert (top / "new.txt").read_text() == "new\n"
+
+
+@pytest.mark.parametrize("reason", ["size", "outputs"])
+def test_a_pattern_that_cannot_be_supplied_stops_the_step(client: Client, top: Path, reason: str) -> None:
+    lines = [step("cat", "cat data/*.csv")]
+    if reason == "size":
+        os.truncate(top / "data/a.csv", 2**30)
+    else:
+        lines.append("ShellTask('make', 'echo 2 > data/b.csv', outputs=['data/b.csv'])()")
+    failed = run(client, top, *lines)
+    assert failed.wait(PATIENCE_S) is not State.COMPLETED
+    assert "declare 'data/*.csv' in inputs=" in failed.reason
+
+
+def test_a_step_on_another_volume_names_what_it_has_not_got(client: Client, top: Path) -> None:
+    (top.parent / "data").mkdir()
+    assert "test (exclude.txt)" in notes(run(client, top, step("test", COMMANDS["test"], "volume=DATA")))
+
+
+@pytest.mark.skipif(not shutil.which("strace"), reason="needs strace")
+def test_a_trace_reports_a_failed_lookup(client: Client, top: Path) -> None:
+    command = "test -e $$(echo edulcxe | rev).txt || echo no"
+    assert "hidden (exclude.txt)" in notes(run(client, top, step("hidden", command, "trace=True")))
+
+
+def test_a_notebook_that_climbs_starts_in_its_own_folder(client: Client, top: Path) -> None:
+    pytest.importorskip("nbclient")
+    cells = {
+        "up": "open(result, 'w').write(open('../data/a.csv').read() + open('../exclude.txt').read())",
+        "top": "import sys\nsys.path.append('..')\nopen(result, 'w').write(open('data/a.csv').read())",
+    }
+    lines = []
+    for name, text in cells.items():
+        write(top, {f"notebooks/{name}.ipynb": json.dumps(NOTEBOOK | {"cells": [CELL | {"source": text}]})})
+        files = f"inputs=['data/a.csv'], outputs={{'result': 'out/{name}'}}, params=['result']"
+        lines.append(f"NotebookTask({name!r}, 'notebooks/{name}.ipynb', {files})()")
+    completed(run(client, top, *lines))
+    assert outputs(top) == {"up": b"1\nb\n", "top": b"1\n"}
+
+
+def test_the_dry_run_reports_a_missing_script(top: Path) -> None:
+    made = "ShellTask('made', ['echo true > a.sh', 'sh a.sh'], log='made.log')()"
+    packed(top, step("typo", "$python scripts/cuont.py"), made)
+    (typo, other) = meshflow.dry_run(str(top / "flow.py")).tasks
+    assert "scripts/cuont.py" in str(typo)
+    assert "a.sh" not in str(other)
+
+
+@pytest.mark.parametrize("data", ["", "workflow/"], ids=["at the top", "beside the script"])
+def test_a_script_in_a_subfolder_finds_its_inputs(
+    client: Client, top: Path, monkeypatch: pytest.MonkeyPatch, data: str
+) -> None:
+    monkeypatch.chdir(top)
+    write(top, {"samples.csv": "sample\na\n", "raw/a": "top", f"{data}raw/a": data or "top"})
+    copy = "ShellTask('copy', 'cp raw/$sample out/$sample', inputs=['raw/$sample'], outputs=['out/$sample'])"
+    first = completed(run(client, top / "workflow", f"{copy}.map(read_rows('samples.csv'))"))
+    assert outputs(top / data) == {"a": (data or "top").encode()}
+
+    write(top, {f"{data}raw/a": "scheduled"})
+    completed(client.submit_packed(with_loader(packed(top / "workflow"), {})))
+    assert outputs(top / data) == {"a": b"scheduled"}
+
+    write(top, {f"{data}raw/a": "retried"})
+    monkeypatch.chdir(top.parent)
+    completed(first.retry())
+    assert outputs(top / data) == {"a": b"retried"}
+
+
+@pytest.mark.parametrize(
+    ("command", "inputs", "typed", "is_refused"),
+    [
+        ("cat params.yaml", ["params.yaml"], {"tool": "other"}, True),
+        ("cat params.yaml", [], {"tool": "other"}, True),
+        ("cat params.yaml", [], {}, False),
+        ("cat params.yaml; echo $tool", [], {"tool": "other"}, False),
+        ("echo", [], {"tool": "other"}, False),
+    ],
+)
+def test_no_step_misses_an_override_of_the_parameter_file(
+    top: Path, command: str, inputs: list[str], typed: dict[str, str], is_refused: bool
+) -> None:
+    write(top, {"params.yaml": "tool: count"})
+    arguments = CommandArguments([("", str(top / "params.yaml"))], typed)
+    submission = packed(top, step("train", command, f"inputs={inputs}"), arguments=arguments)
+    with pytest.raises(UsageError, match="override of tool") if is_refused else nullcontext():
+        with_sources(submission, layers_of(arguments))
+
+
+def test_steps_that_share_a_script_do_not_get_the_files_of_each_other(client: Client, top: Path) -> None:
+    script = "import sys\nTABLE = 'out/first'\nprint(sys.argv[1:] and open(f'data/{sys.argv[1]}.csv').read())"
+    write(top, {"scripts/both.py": script})
+    first = step("first", "$python scripts/both.py a", "inputs=['data/a.csv']")
+    completed(run(client, top, first, step("second", "$python scripts/both.py")))
+    write(top, {"data/c.csv": ""})
+    assert not ran(completed(run(client, top)))
+    assert notes(run(client, top, first, step("third", "$python scripts/both.py"))) == "[]"
+
+
+def test_a_settings_file_that_a_step_writes_is_an_output(client: Client, top: Path) -> None:
+    make = "ShellTask('make', 'echo tool > .toolrc', outputs=['.toolrc'])()"
+    assert "use (.toolrc)" in notes(run(client, top, make, step("use", "nproc")))
