@@ -9,6 +9,7 @@ from contextlib import suppress
 from functools import lru_cache
 from pathlib import PurePath
 from textwrap import dedent
+from tokenize import TokenError
 from types import CodeType, FunctionType
 
 from meshflow.dependencies.literals import _reachable, packages_in
@@ -65,7 +66,7 @@ def _strings_in_tables(values: Iterable[object]) -> list[object]:
 
 def _of_code(code: CodeType, constants: Mapping[str, str]) -> Mentions:
     tree = None
-    with suppress(OSError):
+    with suppress(OSError, SyntaxError, TokenError):  # The file may have been edited.
         tree = outline.parse(dedent(inspect.getsource(code)))
     if tree is not None and tree.body and isinstance(definition := tree.body[0], ast.FunctionDef):
         return _PythonReader(constants).read(definition.body)
@@ -80,6 +81,8 @@ class _PythonReader(ast.NodeVisitor):
         self._values = dict(constants)
         self._found = Mentions()
         self._own_modules = own_modules
+        self._searches_any_folder = False
+        """Whether it searches a folder that only the run knows, which may be any of its names."""
 
     def read(self, body: Iterable[ast.stmt]) -> Mentions:
         try:
@@ -87,6 +90,8 @@ class _PythonReader(ast.NodeVisitor):
                 self.visit(statement)
         except RecursionError:
             self._found.uses_tools = True
+        if self._searches_any_folder:
+            self._found.guesses.update(f"{name}/" for name in self._found.names)
         return self._found
 
     def visit(self, node: ast.AST) -> None:
@@ -107,8 +112,16 @@ class _PythonReader(ast.NodeVisitor):
         if isinstance(node, ast.expr) and (value := self._value(node)).replace(UNKNOWN, "").strip("/"):
             self._found.add_path(value)
             if not value.startswith(UNKNOWN):  # Its parts are no paths of their own.
+                self._visit_computed_parts(node)
                 return
         self.generic_visit(node)
+
+    def _visit_computed_parts(self, node: ast.AST) -> None:
+        for part in ast.iter_child_nodes(node):
+            if isinstance(part, ast.expr) and self._value(part) == UNKNOWN and not isinstance(part, ast.Attribute):
+                self.visit(part)
+            else:
+                self._visit_computed_parts(part)
 
     def _add_imports(self, modules: Iterable[str]) -> None:
         packages = {module.partition(".")[0] for module in modules} - sys.stdlib_module_names
@@ -124,9 +137,12 @@ class _PythonReader(ast.NodeVisitor):
             is_module = not isinstance(call.func, ast.Attribute) or ast.unparse(call.func.value) == "glob"
             roots = [self._value(each.value) for each in call.keywords if each.arg == "root_dir"]
             folders = [*(roots if is_module else [owner]), *["**"] * (name == "rglob")]
-            self._found.add_pattern(posixpath.join("", *folders, first))
-            return True
+            pattern = posixpath.join("", *folders, first)
+            self._found.add_pattern(pattern)
+            self._searches_any_folder |= pattern.startswith(UNKNOWN)
+            return UNKNOWN not in pattern
         if name in _LISTING:
+            self._searches_any_folder |= (first or owner) == UNKNOWN and (bool(first) or name == "iterdir")
             self._found.add_listing(first or ("." if owner == UNKNOWN and name != "iterdir" else owner))
         elif name in _STARTING and call.args:
             words = call.args[0].elts if isinstance(call.args[0], ast.List | ast.Tuple) else None

@@ -51,7 +51,7 @@ class InputSelector:
         """`projects` are the folders that count as the project. `copy_of` gives the folder with their scripts."""
         self._projects = projects
         self._copy_of = copy_of
-        self._of_function = cache(python_mentions.of_function)
+        self._of_function: dict[int, Mentions] = {}
         self._of_script = cache(_of_script)
         self._hidden_files = cache(settings_files.other_hidden_files)
         self._real = cache(os.path.realpath)
@@ -83,7 +83,9 @@ class InputSelector:
         values = step._known_values(arguments)
         found = CommandMentions().read(step._foreseen_commands(values))
         if (function := getattr(step, "_function", None)) is not None:
-            found.update(self._of_function(function))
+            if id(function) not in self._of_function:  # A callable object need not be hashable.
+                self._of_function[id(function)] = python_mentions.of_function(function)
+            found.update(self._of_function[id(function)])
             for value in (*step._arguments, *step._keywords.values()):
                 if isinstance(value, str | PurePath):
                     found.add_path(str(value))
@@ -99,6 +101,7 @@ class InputSelector:
             found.update(each)
         for text in [*found.inline_python]:
             found.update(python_mentions.of_source(text, "", modules))
+        settings_files.add_profile(found, self._projects[0])
         if step._scripts:
             found.names.difference_update(keys)
             found.started_scripts = [key for key in found.started_scripts if key not in keys]

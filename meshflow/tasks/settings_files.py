@@ -41,6 +41,12 @@ def settings_of(mentions: Mentions) -> set[str]:
     return files.union(_OF_ANY_TOOL) if mentions.uses_tools else files
 
 
+def add_profile(mentions: Mentions, folder: str) -> None:
+    """Add what the `.Rprofile` of a project mentions, if the step runs R."""
+    if _R_PROFILE in settings_of(mentions) and not unusable(folder, [_R_PROFILE]):
+        mentions.add_text(read_text(f"{folder}/{_R_PROFILE}"))
+
+
 def package_folders(mentions: Mentions) -> set[str]:
     """The folders from which the tools of a step build the project."""
     return set() if mentions.words.isdisjoint(_BUILDERS) else {"src/"}

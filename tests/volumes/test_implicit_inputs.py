@@ -34,7 +34,8 @@ FILES = {
     ".env": "TOKEN=hidden-value\n",
     ".toolrc": "tool\n",
     ".gitignore": "out\n",
-    ".Rprofile": "options(digits = 3)\n",
+    ".Rprofile": "source('conf/setup.R')\n",
+    "conf/setup.R": "options(digits = 3)\n",
     "matplotlibrc": "savefig.dpi: 300\n",
     "pyproject.toml": "[project]\n",
     "uv.lock": "version = 1\n",
@@ -64,6 +65,8 @@ EXPRESSIONS = {
     "stars": "sorted(glob.glob('data/**/*.csv', recursive=True))",
     "listdir": "sorted(os.listdir('data'))",
     "iterdir": "sorted(CONF.iterdir())",
+    "nested": "'found ' + str(len(glob.glob('data/*.csv')))",
+    "loop": "[sorted(glob.glob(folder + '/*.json')) for folder in ['conf']]",
     "child": "subprocess.getoutput('cat exclude.txt')",
     "script": "subprocess.getoutput('sh scripts/check.sh')",
 }
