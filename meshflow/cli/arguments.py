@@ -80,7 +80,8 @@ remake_option = click.option(
 
 
 placement_options = stacked(
-    click.option("--here", is_flag=True, help="Start the tasks in this folder, not in those of their nodes."),
+    click.option("--here", is_flag=True, help="Never start a task outside this folder, even if it then fails."),
+    click.option("--node-folder", is_flag=True, help="Start the tasks in the folders of their nodes."),
     click.option("--pool", metavar="NAME", help="Run the tasks only in the jobs of this pool."),
 )
 

@@ -80,7 +80,11 @@ def _document(request: Mapping[str, Any]) -> Document:
     if request["action"] == "submit":
         with open_reader() as client:
             run = client.submit(
-                request["workflow"], arguments, id=request.get("id"), priority=request.get("priority", 0)
+                request["workflow"],
+                arguments,
+                id=request.get("id"),
+                priority=request.get("priority", 0),
+                node_folder=True,
             )
             return run_document(run.record, client.mesh.node_name)
     with open_reader() as client:

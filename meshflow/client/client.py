@@ -66,6 +66,7 @@ class SubmitOptions(TypedDict, total=False):
     keep_going: bool
     id: str | None
     here: bool
+    node_folder: bool
     pool: str | None
     priority: int
     environment: str | Path | None
@@ -204,6 +205,7 @@ class Client(Session):
         retries: int | None = None,
         calls_per_task: int | None = None,
         here: bool = False,
+        node_folder: bool = False,
         pool: str | None = None,
         **keywords: Any,
     ) -> RunHandle:
@@ -216,7 +218,7 @@ class Client(Session):
         Args:
             name: the name of the run, for `meshflow status`; None: the name of the function.
             retries: if it is given, a call that raises an error is also made again so often, in the same process.
-            here: whether the calls are made in the current folder, and not in those of their nodes.
+            here, node_folder: as for `submit`.
             pool: the pool in whose batch jobs they are made; None: on any node.
             keywords: further options of tasks, such as `timeout` and `cpus`. The function gets all other keywords.
 
@@ -230,7 +232,8 @@ class Client(Session):
         rows = zip(*iterables, strict=False)
         options = {"queue": queue, "calls_per_task": calls_per_task, "retries": retries}
         keywords |= {option: value for option, value in options.items() if value is not None}
-        return self.submit_packed(pack_calls(function, rows, name, **keywords), here=here, pool=pool)
+        submission = pack_calls(function, rows, name, **keywords)
+        return self.submit_packed(submission, here=here, node_folder=node_folder, pool=pool)
 
     def keep(self, value: T) -> "KeptValue[T]":
         """A value for use in many calls: `client.map(fit, [kept] * 1000, parameters)`. It is pickled now, and only
@@ -331,7 +334,8 @@ class Client(Session):
         (without a time zone: local time). If no node is up then, it starts with the next node. With `warm`, it uses the
         processes of earlier warm runs of the same code. With `keep_going`, a failure blocks only the tasks behind it.
         With an `id`, the submission is safe to repeat: it returns the run that has this id already, if there is one.
-        With `here`, its tasks start in the current folder, and not in those of their nodes. With a `pool`, they run
+        Its tasks start in the current folder; with `here`, they never start anywhere else, and with `node_folder`
+        they start in the folders of their nodes. With a `pool`, they run
         only in the batch jobs of this pool. `environment` is that of the tasks without their own, as in `NeedOptions`;
         its path starts in the current folder. With `remake`, kept results are made again if they were made with other
         versions of packages or programs. With `trace`, commands run under `strace`, as with that option of steps.

@@ -156,7 +156,7 @@ def _ask_in_task(
 
 def _ask_in_run(client: "Client", look: _Look, wanted: list[Dependency], wait_s: float) -> dict[Dependency, str] | None:
     """A client over ssh makes no plain calls. The run is removed afterwards, so that it is not the user's last one."""
-    run = client.submit_packed(pack_dag(_RUN_NAME, calls_dag(look, [(wanted,)])))
+    run = client.submit_packed(pack_dag(_RUN_NAME, calls_dag(look, [(wanted,)])), node_folder=True)
     try:
         with suppress(WaitTimeout):
             run.wait(wait_s)

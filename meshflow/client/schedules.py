@@ -50,6 +50,7 @@ from meshflow.session.runs.creation import creation_requests, save_code
 from meshflow.session.runs.folders import with_folders, with_loader_folders
 from meshflow.session.runs.gc import sweep
 from meshflow.session.runs.placement import check_placement, placed
+from meshflow.session.runs.project import with_project
 from meshflow.session.runs.saved_code import note_saved_files, outdated_files
 from meshflow.sources.script import current_folder
 from meshflow.views.references import Ambiguous, NotFound
@@ -116,6 +117,7 @@ class Schedules:
         keep_data: bool = False,
         keep_going: bool = False,
         here: bool = False,
+        node_folder: bool = False,
         pool: str | None = None,
         environment: str | None = None,
     ) -> Plan:
@@ -131,7 +133,7 @@ class Schedules:
         Raises:
             UsageError: the expression, the time zone or `missed` is invalid.
             Others: as `Client.submit` for the workflow, its arguments, `queue`, `keep_data`, `keep_going`, `here`,
-                `pool` and `environment`.
+                `node_folder`, `pool` and `environment`.
         """
         with record_variable_reads() as variables:
             packed = find_and_pack(
@@ -146,6 +148,7 @@ class Schedules:
             variables=variables,
             keep_going=keep_going,
             here=here,
+            node_folder=node_folder,
             pool=pool,
         )
 
@@ -160,12 +163,13 @@ class Schedules:
         variables: Mapping[str, str | None] | None = None,
         keep_going: bool = False,
         here: bool = False,
+        node_folder: bool = False,
         pool: str | None = None,
     ) -> Plan:
         """The same for a packed workflow. Its code finds `variables` in its environment at each time."""
         if missed not in [each.value for each in Missed]:
             raise UsageError(f"missed is {missed!r}; expected {', '.join(repr(each.value) for each in Missed)}")
-        submission = self._with_loader(submission, here, pool, variables)
+        submission = self._with_loader(submission, here, pool, variables, node_folder=node_folder)
         schedule = Schedule(cron, timezone or local_timezone(), tuple(submission.dags), Missed(missed), overlaps)
         now = time.time()
         if CronCalendar().next_time(schedule, int(now)) == math.inf:
@@ -187,6 +191,7 @@ class Schedules:
         keep_data: bool = False,
         keep_going: bool = False,
         here: bool = False,
+        node_folder: bool = False,
         pool: str | None = None,
         environment: str | None = None,
     ) -> Plan:
@@ -210,7 +215,14 @@ class Schedules:
             options = {"queue": queue, "keep_data": keep_data, "deferred": row_names(watch)}
             packed = find_and_pack(self._client, workflow, arguments, environment=environment, **options)
         return self.watch_packed(
-            watch, packed, existing=existing, variables=variables, keep_going=keep_going, here=here, pool=pool
+            watch,
+            packed,
+            existing=existing,
+            variables=variables,
+            keep_going=keep_going,
+            here=here,
+            node_folder=node_folder,
+            pool=pool,
         )
 
     def watch_packed(
@@ -222,6 +234,7 @@ class Schedules:
         variables: Mapping[str, str | None] | None = None,
         keep_going: bool = False,
         here: bool = False,
+        node_folder: bool = False,
         pool: str | None = None,
     ) -> Plan:
         """The same for a workflow that was packed without the arguments from the names of files."""
@@ -230,7 +243,7 @@ class Schedules:
         watch = replace(watch, is_batched=not names)
         if twice := [name for name in names if submission.recipe and name in submission.recipe.arguments]:
             raise UsageError(f"{twice[0]!r} comes from the name of each file, so it cannot be given too")
-        submission = self._with_loader(submission, here, pool, variables, names)
+        submission = self._with_loader(submission, here, pool, variables, names, node_folder=node_folder)
         schedule, there = Schedule("", "UTC", tuple(submission.dags), watch=watch), existing_runs(id, watch)
         notes = [] if existing else [PutBlob(id, EXISTING, "\n".join(there).encode())]
         entry = self._create(id, submission, schedule, keep_going, notes)
@@ -243,10 +256,13 @@ class Schedules:
         pool: str | None,
         variables: Mapping[str, str | None] | None,
         deferred: Sequence[str] = (),
+        *,
+        node_folder: bool,
     ) -> "Submission":
         placement = Placement(current_folder(), bool(here), pool or "")
         check_placement(submission, placement, self._client.mesh)
         submission = with_folders(submission, self._client.mesh)
+        submission = with_project(submission, self._client.mesh, placement, node_folder=node_folder)
         queues = {task.queue for dag in submission.dags.values() for task in dag.spec.tasks}
         submission = placed(with_loader(submission, variables or {}, deferred), placement)
         submission = with_loader_folders(submission, self._client.mesh, placement.folder, queues)
@@ -322,7 +338,14 @@ class Schedules:
                     f"{entry.name!r} no longer takes {placeholders[0]!r}; remove the watch, and add it again"
                 )
             packed = packed.with_spec(argument_sources=spec.argument_sources)
-            return self._with_loader(packed, placement.is_here, placement.pool, {**saved, **variables}, placeholders)
+            return self._with_loader(
+                packed,
+                placement.is_here,
+                placement.pool,
+                {**saved, **variables},
+                placeholders,
+                node_folder=spec.project is None and not placement.is_here,
+            )
 
     def all(self) -> list[Plan]:
         """All schedules, the newest first."""

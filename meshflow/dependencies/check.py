@@ -10,8 +10,8 @@ from functools import partial
 from typing import NamedTuple, assert_never
 
 from meshflow.dependencies import states
-from meshflow.dependencies.environment import variable_state
 from meshflow.dependencies.paths import CodeVersion, stream_dependency
+from meshflow.dependencies.shell_variables import checked_state
 from meshflow.protocol.dependencies import TRACED, Dependency, Kind, changed_entries, decode, reason_of
 from meshflow.sources import program
 from meshflow.system import file_systems
@@ -78,8 +78,8 @@ def own_view(code: CodeVersion) -> View:
     saved files are put back."""
     return View(
         files=partial(current_state, code=code),
-        variables=lambda each: variable_state(each.name),
-        folder=lambda each: each.state if each.name == os.getcwd() else _OTHER,
+        variables=checked_state,
+        folder=lambda each: each.state if each.name in (os.getcwd(), states.stand_ins.get(os.getcwd())) else _OTHER,
         stream=lambda each: each.state if each == stream_dependency() else _OTHER,
         inputs=trusted,
         saved=trusted,

@@ -51,6 +51,8 @@ def _text_of(path: str, _identity: object) -> str:
 
 def _names_in(folder: str) -> list[str]:
     """The sorted names in a folder. Each instance of a map may name a file in the same large one."""
+    if folder in states.stand_ins:  # It would count as a use of the project.
+        return []
     with suppress(OSError, ValueError):
         return _listing(folder, file_times.identity(folder, states.status(folder)))
     return []

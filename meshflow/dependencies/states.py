@@ -125,8 +125,14 @@ def folder_state(path: str, patterns: str = "", among: Container[str] | None = N
     )
 
 
+stand_ins: dict[str, str] = {}
+"""The project for which each stand-in of this process stands (`processes/runner/stand_in.py`)."""
+
+
 def entries_of(path: str) -> list[os.DirEntry[str]]:
     """The entries of a folder in the order of their names; none if it cannot be read."""
+    if path.rstrip("/") in stand_ins:  # It would count as a use of the project.
+        return []
     try:
         with os.scandir(path) as entries:
             return sorted((each for each in entries if each.name not in _CACHES), key=lambda each: each.name)

@@ -47,6 +47,8 @@ from meshflow.pickling.pickler import (
     loads,
     uses_unpicklable,
 )
+from meshflow.protocol import wire
+from meshflow.protocol.project import Project
 from meshflow.sources import importer, module_state
 from meshflow.sources.importer import ActiveSnapshot, Origin, activate
 from meshflow.sources.profiling import References
@@ -78,6 +80,9 @@ _DECLARED: Any = 4
 
 _CONTEXT: Any = 6
 """The key for the encoded `CallContext`."""
+
+_PROJECT: Any = 7
+"""The key for the encoded `Project`. Earlier versions ignore it."""
 
 _REFERENCE_BYTES = 8
 """The size of a reference to a pickle that the bundle already contains."""
@@ -165,6 +170,14 @@ def bound_to_folder(bundle: bytes, folder: str) -> tuple[str, bytes]:
     return short_digest(bundle), bundle
 
 
+def in_project(bundle: bytes, project: bytes) -> tuple[str, bytes]:
+    """A bundle, after its digest, whose tasks start in this encoded `Project`. Their fingerprints stay, because the
+    record of a task says whether it depends on its folder."""
+    python, code, content = loads(bundle)
+    bundle = dump_simple((python, code, content | {_PROJECT: project}))
+    return short_digest(bundle), bundle
+
+
 def with_snapshot(bundle: bytes, snapshot: str) -> tuple[str, bytes]:
     """A bundle, after its digest, whose tasks import from another snapshot of the same folders. Their results are
     cached apart."""
@@ -205,7 +218,10 @@ class Bundle:
         self._environment: Any = self._tasks.pop("", {})
         self._settings: Any = self._tasks.pop(_SETTINGS, None) or self._tasks.pop(0, {})
         self.folder: str = self._environment.pop(FOLDER, "")
-        """Where its tasks start; empty: in the folder of their node."""
+        """The folder that its script or an argument has chosen; empty: none."""
+        self.enters_folder = True
+        """Whether `task` changes to that folder."""
+        self._project: Any = self._tasks.pop(_PROJECT, b"")
         self._is_bound = bool(self._tasks.pop(_BOUND, False))
         self._origin = None if origin is None else Origin(*origin)
         self._active: ActiveSnapshot | None = None
@@ -225,6 +241,11 @@ class Bundle:
     def origin(self) -> Origin | None:
         """The files from which its code imports; None: only installed packages."""
         return self._origin
+
+    @property
+    def project(self) -> Project | None:
+        """None: its tasks start in `folder`, or else in the folder of their node."""
+        return wire.decode(Project, self._project) if self._project else None
 
     @property
     def roots(self) -> tuple[str, ...]:
@@ -253,7 +274,8 @@ class Bundle:
                 process_environment.set_variables(self._environment)  # The process takes both back after the task.
                 if "TZ" in self._environment or process_environment.REMOVED in self._environment:
                     time.tzset()
-                self._enter_folder()
+                if self.enters_folder:
+                    self._enter_folder()
             active = activate(self._origin)
             if importer.provider is not None:
                 settings.apply(self._settings)
@@ -318,10 +340,12 @@ class Bundle:
             setting_of=setting_of,
             call_context=self.call_context,
         )
-        if not self._is_bound:
-            return digests, bundles
-        bound = {digest: bound_to_folder(bundle, self.folder) for digest, bundle in bundles.items()}
-        return [bound[digest][0] for digest in digests], dict(bound.values())
+        placed = {digest: (digest, bundle) for digest, bundle in bundles.items()}
+        if self._is_bound:
+            placed = {digest: bound_to_folder(bundle, self.folder) for digest, (_, bundle) in placed.items()}
+        if self._project:
+            placed = {digest: in_project(bundle, self._project) for digest, (_, bundle) in placed.items()}
+        return [placed[digest][0] for digest in digests], dict(placed.values())
 
     def pop_code(self) -> Sequence[object]:
         """The functions and classes of the last task, to which the bundle then no longer refers."""

@@ -21,6 +21,7 @@ from typing import Any, Self
 from meshflow.errors import PickleFailed, WorkflowImportError
 from meshflow.interpreter import process_environment, user_code
 from meshflow.models.workflow import Workflow
+from meshflow.packing.local_packages import with_local_packages
 from meshflow.packing.submission import CodeSource, code_of
 from meshflow.pickling import pickler, random_streams
 from meshflow.protocol.environment import Environment
@@ -84,6 +85,9 @@ class FrozenScript:
             software = profiling.profile(references, "", {}, snapshot=code.snapshot, script=code.script).software
             used_files = {} if code.snapshot is None else _used_files(script)
             code = with_scripts(workflow, code)
+            if code.origin is not None:
+                snapshot, origin = with_local_packages(code.snapshot, code.origin, locks.values())
+                code = code._replace(snapshot=snapshot, origin=origin)
             if code.snapshot is not None:  # The added scripts are the pinned files.
                 added = {*(code.snapshot.pinned or ())} - {code.script}
                 used_files |= {

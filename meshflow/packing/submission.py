@@ -184,11 +184,11 @@ def pack(
     with working_in(base_folder), import_context(), ExitStack() as stack:
         dags = workflow.outline_dags() if deferred else _make_dags(workflow, given, stack)
         callees, call_context = prepare_calls(workflow, [*dags.values()], declared)
-        code = _complete(workflow, [*dags.values()], callees, workflow.parameters.document(given), code, warm, readers)
+        values = workflow.parameters.document(given)
+        code = _complete(workflow, [*dags.values()], callees, values, code, warm, readers, declared)
         uses = dict.fromkeys(folder_uses(callees))
         if program_code is not None:
-            environment = {**program_code.environment, **code.environment}
-            code = code._replace(environment=environment, settings={**program_code.settings, **code.settings})
+            code = _with_defaults_of(program_code, code)
         functions = workflow.functions if script is None else ()
         define = partial(_definition, workflow.name, declared, max_bytes=max_bytes, persist=persist, code=code)
         define = partial(define, folder=base_folder, software=software, functions=functions, uses=uses)
@@ -207,6 +207,11 @@ def pack(
     queues = tuple(dict.fromkeys(each.queue for each in callees))
     unsent = data.blobs, repickle, declared, uses, readers
     return Submission(spec, definitions, native, False, queues, *source, shared, *unsent)
+
+
+def _with_defaults_of(program: CodeSource, code: CodeSource) -> CodeSource:
+    environment = {**program.environment, **code.environment}
+    return code._replace(environment=environment, settings={**program.settings, **code.settings})
 
 
 def _make_dags(workflow: Workflow, given: Mapping[str, Any], stack: ExitStack) -> dict[str, Dag]:
@@ -228,6 +233,7 @@ def _complete(
     stored: CodeSource | None,
     warm: bool,
     readers: dict[str, list[BaseTask]],
+    declared: Environments,
 ) -> CodeSource:
     """Check the dags, give their steps the default volume and their scripts, and fill `Submission.readers`. Returns the
     code of the run."""
@@ -236,15 +242,26 @@ def _complete(
         step._set_default_volumes(workflow, dags, values)
     _check_dags(workflow.name, dags, values)
     code = stored or code_of(workflow, warm)
+    is_stored = stored is not None or (workflow.script is not None and workflow.script.stored_in)
     if callees and (callee := _first_step(examples := [Dag("callees", schema=dict.fromkeys(callees))])) is not None:
         callee._set_default_volumes(workflow, examples, values)
-        is_stored = stored is not None or (workflow.script is not None and workflow.script.stored_in)
         code = code if is_stored else callee._add_possible_scripts(workflow, code)
     if step is not None:
         code = step._select_scripts(
             workflow, dags, values, code, is_stored=stored is not None, callees=callees, readers=readers
         )
-    return code
+    return code if is_stored else _with_local_packages(code, dags, declared)
+
+
+def _with_local_packages(code: CodeSource, dags: Sequence[Dag], declared: Environments) -> CodeSource:
+    for dag in dags:
+        declared.lock_all(dag.tasks, program.folder_of(code.script))
+    if not declared.locks or code.origin is None:
+        return code
+    from meshflow.packing.local_packages import with_local_packages  # Most work declares no environment.
+
+    snapshot, origin = with_local_packages(code.snapshot, code.origin, declared.locks.values())
+    return code._replace(snapshot=snapshot, origin=origin)
 
 
 def _first_step(dags: Sequence[Dag]) -> Any:
@@ -344,6 +361,8 @@ def pack_dag(
     code = code or CodeSource(None, None, {})
     _check_dags(name, [dag], {})
     data, declared = run_data.RunData(), environments.chosen()
+    if function is not None:
+        code = _with_local_packages(code, [dag], declared)
 
     def pickles() -> _Pickles:
         return {dag.name: _definition(name, declared, dag, max_bytes, True, code, folder)}, arguments or {}

@@ -1,11 +1,24 @@
 """What a user, an owner or a node asks of an attempt, beyond running its task."""
 
+from enum import Enum
+
 from meshflow.protocol.inbox import ValueWait
 from meshflow.protocol.structs import Struct
 
 FORK_BYTES = 64 * 1024 * 1024
 """From this size, a task process forks instead of copying a result, and an owner names a `sole_input`. Smaller
 results are quicker to copy, because their files are reused."""
+
+
+class Start(Enum):
+    """Where a task of a run with a project starts (`docs/internals/project-folder.md`)."""
+
+    ANYWHERE = "anywhere"
+    """In the project if its host sees that, and otherwise in the folder of its node."""
+    PROJECT_OR_STAND_IN = "project or stand-in"
+    PROJECT = "project"
+    """A host that does not see the project returns the job."""
+    NODE_FOLDER = "node folder"
 
 
 class Directives(Struct):
@@ -38,6 +51,7 @@ class Directives(Struct):
     sole_input: str = ""
     """The blob of a large input that no other task waits for. The task may get it in the memory in which it was made
     (`processes/runner/passing.py`)."""
+    start: Start = Start.ANYWHERE
 
 
 NO_DIRECTIVES = Directives()

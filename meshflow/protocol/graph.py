@@ -19,6 +19,7 @@ from meshflow.protocol.directives import Directives
 from meshflow.protocol.folders import BoundFolder
 from meshflow.protocol.job_adapter import read_directives, write_directives
 from meshflow.protocol.older_fields import reads_older_fields
+from meshflow.protocol.project import Project, ProjectHost
 from meshflow.protocol.structs import Struct, replace, tagged
 
 OF_LISTS = "/"
@@ -283,6 +284,8 @@ class DagSpec(Struct, tag=82):
     """The priority of its run, which is added to that of each task."""
     folders: tuple[BoundFolder, ...] = ()
     """The folders that its folder volumes mean. At any other path, each host uses what it has."""
+    project: ProjectHost | None = None
+    """None: its tasks start in the folders of their nodes."""
 
     @property
     def profiles(self) -> dict[bytes, dict[tuple[str, str], None]]:
@@ -367,7 +370,7 @@ class Placement(NamedTuple):
     folder: str
     """The current folder of the user."""
     is_here: bool = False
-    """Whether they start there, and not in the folders of their nodes."""
+    """Whether they start there or not at all."""
     pool: str = ""
     """The pool on whose nodes they run; empty: they run on any node."""
     is_traced: bool = False
@@ -421,6 +424,8 @@ class WorkflowSpec(Struct, tag=83):
     """Those of its dags, which its retries and the runs of a schedule keep."""
     origin_host: str = ""
     """The host of the submitter, or the host through which a submitter without a node was connected."""
+    project: Project | None = None
+    """That of its dags, which its retries and the runs of a schedule keep."""
 
 
 @reads_older_fields()

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from typing import Any
 
-from meshflow.protocol.directives import NO_DIRECTIVES, Directives
+from meshflow.protocol.directives import NO_DIRECTIVES, Directives, Start
 from meshflow.protocol.inbox import ValueWait
 from meshflow.protocol.needs import NO_NEEDS, Loan, Needs
 from meshflow.protocol.resources import amounts_of, to_text
@@ -28,6 +28,7 @@ _ONLY = "/only "
 _FIRST_ATTEMPT = "/first attempt "
 _WAIT = "/wait "
 _SOLE_INPUT = "/sole input "
+_START = "/start "
 
 _BORROWED = "^"
 
@@ -52,6 +53,8 @@ def read_directives(words: Sequence[str]) -> Directives:
             fields["first_attempt"] = int(word.removeprefix(_FIRST_ATTEMPT))
         elif word.startswith(_SOLE_INPUT):
             fields["sole_input"] = word.removeprefix(_SOLE_INPUT)
+        elif word.startswith(_START):
+            fields["start"] = Start(word.removeprefix(_START))
         elif word.startswith(_WAIT):
             fields["wait"] = msgspec.json.decode(word.removeprefix(_WAIT), type=ValueWait)
         else:
@@ -70,6 +73,8 @@ def write_directives(directives: Directives) -> tuple[str, ...]:
         words.append(f"{_FIRST_ATTEMPT}{directives.first_attempt}")
     if directives.sole_input:
         words.append(_SOLE_INPUT + directives.sole_input)
+    if directives.start is not Start.ANYWHERE:
+        words.append(_START + directives.start.value)
     if directives.wait is not None:
         words.append(_WAIT + msgspec.json.encode(directives.wait).decode())
     return tuple(words)

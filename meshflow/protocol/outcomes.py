@@ -47,6 +47,8 @@ class Cause(Enum):
     """A caller has given up its process while it waits for its calls."""
     FOLDER_UNAVAILABLE = "folder_unavailable"
     """The node does not see the folder of the step, and the host that serves the folder is down."""
+    NEEDS_PROJECT = "needs_project"
+    """The node does not see the project folder. The summary names what a discarded attempt has used of it."""
     CLIENT_UNREACHABLE = "client_unreachable"
     """The process of a lease cannot connect to the socket of its client."""
 
@@ -121,6 +123,8 @@ class ErrorInfo(Struct, tag=160):
     """Where the relative paths of the task have started, if that may explain the error."""
     is_permanent: bool = False
     """Whether the option `retry_on` excludes the exception from retries."""
+    is_in_node_folder: bool = False
+    """Whether the folder of the node has the file that the task has looked for."""
 
 
 class Topic(Enum):

@@ -2,6 +2,7 @@
 
 import time
 from datetime import UTC, datetime
+from typing import TYPE_CHECKING
 
 import click
 
@@ -17,6 +18,11 @@ from meshflow.cli.base import command, hint, load_config, mesh_options, open_cli
 from meshflow.cli.follow import show_accepted, waiting_options
 from meshflow.cli.plan import part_options, plan_options, show_plan
 from meshflow.cli.submission import load_submission
+
+if TYPE_CHECKING:
+    from meshflow.packing.submission import Submission
+    from meshflow.session.runs.handle import RunHandle
+    from meshflow.session.runs.session import Session
 
 
 @command("submit")
@@ -50,6 +56,7 @@ def submit(
     remake: bool,
     trace: bool,
     here: bool,
+    node_folder: bool,
     pool: str | None,
     environment: str | None,
     dry_run: bool,
@@ -73,8 +80,6 @@ def submit(
     With --in or --at, the run waits in the mesh until this time. If no node is up then, it starts with the next node.
     `meshflow cancel` cancels it.
     """
-    from meshflow.cli.other_runs import note_other_run
-    from meshflow.cli.outdated_schedules import note_outdated_schedules
     from meshflow.session.runs.part import Part
 
     config, part = load_config(), Part.of(**asked)
@@ -93,6 +98,7 @@ def submit(
             keep_going=keep_going,
             id=id,
             here=here,
+            node_folder=node_folder,
             pool=pool,
             priority=priority,
             remake=remake,
@@ -103,10 +109,18 @@ def submit(
         summary = _summary(run.name, at, is_repeated=is_repeated)
         if is_repeated and (follow or wait):
             hint(summary)
-        if at is None and not is_repeated:
-            note_other_run(run, submission)
-        note_outdated_schedules(client, run.record)
+        _note_other_work(client, run, submission, starts_now=at is None and not is_repeated)
         show_accepted(client, run, summary, output, follow=follow, wait=wait, timeout=timeout)
+
+
+def _note_other_work(client: "Session", run: "RunHandle", submission: "Submission", *, starts_now: bool) -> None:
+    """Open runs and schedules of the same workflow."""
+    from meshflow.cli.other_runs import note_other_run
+    from meshflow.cli.outdated_schedules import note_outdated_schedules
+
+    if starts_now:
+        note_other_run(run, submission)
+    note_outdated_schedules(client, run.record)
 
 
 def _start_time(delay: str | None, moment: str | None, time_format: str) -> datetime | None:

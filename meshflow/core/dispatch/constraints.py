@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import lru_cache
 from typing import NamedTuple
 
+from meshflow.core.dispatch.project_need import ProjectNeed
 from meshflow.ids import NodeId
 from meshflow.protocol.folders import serving_nodes
 from meshflow.protocol.member import HostPath, Member, common_ailment
@@ -71,10 +72,12 @@ class Constraints(NamedTuple):
     """The nodes that are known to need these hosts."""
     prefers_newest: bool = False
     """Whether it is a restarted caller, which older versions replay less exactly."""
+    project: ProjectNeed | None = None
+    """None: it need not see the project folder."""
 
     def unserved_folder(self, members: Collection[Member]) -> str:
-        """One of the `folders` whose host is down or draining; empty: there is none."""
-        for folder in self.folders:
+        """One of its folders whose host is down or draining; empty: there is none."""
+        for folder in (*self.folders, self.project.host.place) if self.project else self.folders:
             if all(each.is_draining for each in serving_nodes(folder, members)):
                 return str(folder)
         return ""
@@ -113,6 +116,9 @@ def match(constraints: Constraints, members: Sequence[Member]) -> Match:
     mismatches = {each.id: found for each in members if (found := _unmet_requirement(constraints, each))}
     if constraints.without_folders and constraints.unserved_folder(members):
         mismatches |= {each.id: Mismatch.FOLDER for each in members if each.id in constraints.without_folders}
+    if constraints.project is not None and can_get_project(constraints, members):
+        lacking_project = [each.id for each in members if constraints.project.excludes(each.id)]
+        mismatches = dict.fromkeys(lacking_project, Mismatch.FOLDER) | mismatches
     for name, _ in constraints.needs.named if constraints.needs.named and any(each.limits for each in members) else ():
         without = [each.id for each in members if name not in amounts_of(each.resources)]
         if len(without) < len(members):  # A limit with the same name is no instrument.
@@ -138,6 +144,23 @@ def match(constraints: Constraints, members: Sequence[Member]) -> Match:
     if exclusions := constraints.exclusions:
         able = prefer(lambda each: each.id in exclusions.nodes, Mismatch.AVOIDED)
     return Match({each.id: None for each in able}, mismatches)
+
+
+def can_get_project(constraints: Constraints, members: Collection[Member]) -> bool:
+    """Whether the host of the project can run a job that needs it, now or when the host is back. If not, the job
+    starts in the folder of its node, as on the computer of a detector."""
+    need = constraints.project
+    assert need is not None, constraints
+    servers = [each for each in serving_nodes(need.host.place, members) if each.slots]
+    if constraints.needs.borrowed:  # The node of the lender runs it.
+        return False
+    able = [each for each in servers if not need.excludes(each.id) and not _unmet_requirement(constraints, each)]
+    if not need.may_wait:
+        return any(not each.ailment for each in able)
+    if any(not each.is_draining for each in servers):
+        return bool(able)
+    queues = map(parse_queue_option, need.host.queues)
+    return (constraints.queue, constraints.pool) in queues and not (constraints.needs.named or constraints.needs.gpus)
 
 
 def _unmet_requirement(constraints: Constraints, member: Member) -> Mismatch | None:

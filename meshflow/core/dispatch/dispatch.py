@@ -226,7 +226,7 @@ class Dispatcher:
         has_unhealthy = any(member.ailment for member in self.members.values())
         for constraints, jobs in self.lines():
             has_preferences = constraints.packages or constraints.avoided or constraints.exclusions
-            if not (has_unhealthy or has_preferences or constraints.folders):
+            if not (has_unhealthy or has_preferences or constraints.folders or constraints.project):
                 continue
             differences = constraints.packages.differences if constraints.packages else {}
             folder = constraints.unserved_folder(self.members.values())

@@ -2,6 +2,7 @@
 
 scheduler.py        the state of each task, and the holds that keep a ready task back
 task_placement.py   where a task may run
+project_placement.py  which tasks must see the project folder
 task_queueing.py    the order of the queued tasks, and data locality
 jobs.py             what a node is sent
 attempts.py         starting and ending attempts
@@ -28,6 +29,7 @@ from meshflow.core.owner.jobs import JobFactory
 from meshflow.core.owner.liveness import Liveness
 from meshflow.core.owner.owner_settings import OwnerSettings
 from meshflow.core.owner.ownership import RunLog
+from meshflow.core.owner.project_placement import ProjectPlacement
 from meshflow.core.owner.ranking import Ranking
 from meshflow.core.owner.reports import ReportHandler
 from meshflow.core.owner.scheduler import DagScheduler
@@ -92,7 +94,11 @@ class DagOwner:
         self.active = ActiveAttempts(settings.lost_s)
         self.blobs = blobs = BlobTracker(record.run, fold, settings.keep_s)
         self._ranking = ranking = Ranking(fold, definition, earlier)
-        self.placement = placement = TaskPlacement(record.run, fold, dispatcher, blames or Blames())
+        host = fold.spec.project
+        project = None if host is None else ProjectPlacement(host, fold, dispatcher, earlier)
+        if project is not None:
+            ranking.remembered = project.remembered
+        self.placement = placement = TaskPlacement(record.run, fold, dispatcher, blames or Blames(), project)
         queueing = TaskQueueing(record.run, fold, dispatcher, placement, blobs, ranking)
         self.scheduler = scheduler = DagScheduler(fold, log, self.active, queueing)
         self._attempts = attempts = Attempts(scheduler, names, settings.max_losses)
@@ -290,6 +296,9 @@ class DagOwner:
         for topic, notes in ((Topic.PACKAGES, self.placement.fits.notes), (Topic.HOSTS, self.placement.faults.notes)):
             while notes and not self.writer.is_ending:
                 self.log.add(as_noted(Note(topic, notes.pop(0))))
+        project = self.placement.project
+        while project is not None and project.notes and not self.writer.is_ending:
+            self.scheduler.record(as_noted(project.notes.pop(0)))
         return self.writer.flush(now, wall_at, is_last=is_last)
 
     def deadline(self) -> float:

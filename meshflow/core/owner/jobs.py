@@ -13,7 +13,7 @@ from meshflow.core.run.grouping import packs_of
 from meshflow.core.run.job_builder import JobBuilder
 from meshflow.ids import NO_NODE, NodeId
 from meshflow.protocol.attempts import Attempt
-from meshflow.protocol.directives import FORK_BYTES
+from meshflow.protocol.directives import FORK_BYTES, Start
 from meshflow.protocol.jobs import ChainJob, DagJob, Input, SingleJob
 from meshflow.protocol.member import Member
 from meshflow.protocol.records import RunRecord
@@ -96,6 +96,9 @@ class JobFactory:
             if item.value.size_bytes >= FORK_BYTES:
                 job = replace(job, directives=replace(job.directives, sole_input=self._sole_input(task)))
                 break
+        start = self._placement.start_of(task, self._to)
+        if start is not Start.ANYWHERE:
+            job = replace(job, directives=replace(job.directives, start=start))
         grade = self._fits.refused_grade(requirements(job.queue, job.needs), job.profile, self._to)
         return replace(job, refused_grade=grade) if grade else job
 
@@ -130,7 +133,7 @@ class JobFactory:
         found: list[tuple[Input, ...]] = []
         inline_bytes, may_differ = 0, self._fits.revision or self._placement.differs_by_task
         for task in tasks:
-            if may_differ and not self._placement.allows(task, self._to):
+            if may_differ and not self._may_follow(task, previous):
                 break
             inputs: tuple[Input, ...] = ()
             if self._run.parents(task) != [(previous, None)]:
@@ -142,3 +145,9 @@ class JobFactory:
             found.append(inputs)
             previous = task
         return found
+
+    def _may_follow(self, task: int, previous: int) -> bool:
+        """All tasks of a chain run on one node, and start in one folder."""
+        placement = self._placement
+        is_same_start = placement.start_of(task, self._to) is placement.start_of(previous, self._to)
+        return is_same_start and placement.allows(task, self._to)

@@ -8,9 +8,11 @@ from meshflow.core.dispatch.fits import Fits
 from meshflow.core.dispatch.host_faults import Blames, Failure, History, HostFaults
 from meshflow.core.owner.folder_placement import FolderPlacement
 from meshflow.core.owner.probes import Probes
+from meshflow.core.owner.project_placement import ProjectPlacement
 from meshflow.core.run.dagrun import DagRun
 from meshflow.core.run.durations import kind_of_name
 from meshflow.ids import NodeId, RunId
+from meshflow.protocol.directives import Start
 from meshflow.protocol.needs import NO_NEEDS
 from meshflow.protocol.outcomes import ErrorKind, Outcome
 from meshflow.protocol.records import Stop
@@ -19,7 +21,10 @@ from meshflow.protocol.records import Stop
 class TaskPlacement:
     """Where the tasks of the dag run `run` may go."""
 
-    def __init__(self, run: RunId, fold: DagRun, dispatcher: Dispatcher, blames: Blames) -> None:
+    def __init__(
+        self, run: RunId, fold: DagRun, dispatcher: Dispatcher, blames: Blames, project: ProjectPlacement | None = None
+    ) -> None:
+        self.project = project
         self.fits = Fits(run, dispatcher)
         self.faults = HostFaults(dispatcher, "task", self._nodes_running, blames)
         self.probes = Probes(fold, dispatcher)
@@ -32,11 +37,14 @@ class TaskPlacement:
         """Whether tasks with equal options may have different constraints."""
         if self._fold.calls.callers or (self.folders and self.folders.has_returns):
             return True
+        if self.project is not None and self.project.differs_by_task:
+            return True
         return bool(self._fold.needs.own or self.probes.examined or self._histories or self.faults.revision)
 
     def signature(self, task: int) -> object:
         """Tasks with the same signature have the same constraints, which take much longer to compute."""
         is_special = task in self._histories or task in self.probes.examined or task in self._fold.calls.callers
+        is_special |= self.project is not None and self.project.is_special(task)
         spec = self._fold.tasks.shapes[task]
         return task if is_special else (spec, self._fold.needs.of(task, spec), self._kind(task))
 
@@ -62,6 +70,8 @@ class TaskPlacement:
         found, spec = self._requirements(task), self._fold.tasks.shapes[task]
         if self.fits.revision:
             found = found._replace(packages=self.fits.packages(self._fold.profile_of(spec), spec.payload))
+        if self.project is not None and (spec.at_most_once or self.project.differs_by_task):
+            found = found._replace(project=self.project.need_of(task, self._kind(task)))
         return self.folders.constrain(found, task, self._kind(task)) if self.folders else found
 
     def allows(self, task: int, node: NodeId) -> bool:
@@ -81,17 +91,36 @@ class TaskPlacement:
     def hand_back(self, task: int, node: NodeId, summary: str) -> bool:
         """A node could not load the code of a task. Returns whether another node is left to try."""
         spec = self._fold.tasks.shapes[task]
+        if self.project is not None:
+            self.project.note_unfit(task, self._kind(task), node)
         return self.fits.hand_back(node, self._requirements(task), spec.payload, summary, self._fold.profile_of(spec))
 
     def lacks_folder(self, task: int, node: NodeId) -> bool:
         """A node has returned a task, because its folder is not served. Returns whether constraints have changed."""
         return self.folders is not None and self.folders.note_returned(self._kind(task), node)
 
+    # --- the project folder ---
+
+    def start_of(self, task: int, node: NodeId) -> Start:
+        """Where the next attempt at a task starts on a node."""
+        if self.project is None or self.project.is_plain_for(node):
+            return Start.ANYWHERE
+        return self.project.start_of(task, self._kind(task), self._requirements(task), node)
+
+    def lacks_project(self, task: int, node: NodeId, outcome: Outcome) -> bool:
+        """As `ProjectPlacement.note_returned`."""
+        return self.project is not None and self.project.note_returned(task, self._kind(task), node, outcome)
+
     # --- faults of hosts ---
 
     def failed(self, task: int, node: NodeId, outcome: Outcome, now: float) -> bool:
         """An attempt has failed. Returns whether the host is the likely cause, so that the attempt costs no retry."""
         history, failure = self._histories.get(task, ()), Failure.of(node, self._dispatcher.host(node), outcome)
+        project = self.project if self._fold.stop is Stop.NONE else None
+        if project is not None and project.falls_back(task, self._kind(task), outcome):
+            if outcome.error is not None and not outcome.error.is_in_node_folder:
+                self.avoid(task, node)
+            return True
         if self._fold.tasks.shapes[task].splits is not None:  # A split has no retries, and can always be repeated.
             failure = failure._replace(error_kind=ErrorKind.HOST)
         self._histories[task] = self.faults.failed(self._kind(task), history, failure, self.candidates(task), now)

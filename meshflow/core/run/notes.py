@@ -111,7 +111,7 @@ WORDINGS = {
     ),
     Topic.FOLDER: Wording(
         "tasks have used relative paths in ",
-        "declare such files in inputs= and outputs=, or, if all hosts have your folder, submit with --here (here=True)",
+        "declare such files in inputs= and outputs=, or run these tasks on a host that sees your folder",
     ),
     Topic.PROJECT_FILES: Wording(
         "tasks have run only on hosts that see the project folder, because they use its files: ",

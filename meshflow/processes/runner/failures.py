@@ -4,6 +4,7 @@ import traceback
 from contextlib import suppress
 from types import TracebackType
 
+from meshflow.dependencies import shell_variables
 from meshflow.dependencies.tracing import NoTracer
 from meshflow.interpreter import misfit
 from meshflow.interpreter.loaded_modules import LOADING_PARTS
@@ -31,6 +32,7 @@ def failure_outcome(exc: BaseException, running: JobOptions | None) -> Outcome:
     prefix = "ran out of memory: " if cause is Cause.OUT_OF_MEMORY else ""
     error = classify_error(exc)
     outcome = Outcome(cause, prefix + describe(exc), importer.failure_hint(exc), error)
+    outcome = outcome.with_remark(shell_variables.failure_remark())
     return outcome.with_remark(permission_remark(exc, error)).with_remark(misfit.place())
 
 

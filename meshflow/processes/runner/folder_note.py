@@ -33,17 +33,31 @@ NOTE_S = 2.0
 
 _MISSING = re.compile(r"FileNotFound|No such file|not found|does not exist|with (exit )?code", re.IGNORECASE)
 """The `foreign_text` of a failure for which a missing file may be the cause."""
-_NO_RELATIVE_FILE = re.compile(r"""(?=.*No such file)(?!.*shared object)(?!.*[\s'"=]/).*\w(\.[A-Za-z]|/\w)""")
+NO_RELATIVE_FILE = re.compile(r"""(?=.*No such file)(?!.*shared object)(?!.*[\s'"=]/).*\w(\.[A-Za-z]|/\w)""")
 """One that misses a file, and names no absolute path. Shared libraries are not searched for in the current folder."""
 _RELATIVE = re.compile(r"""(?<![^\s'"=<>(])[\w.][\w./+-]*""")
 _OF_EARLIER_STEP = "the working folder of an earlier task is gone: it must return loaded data, not a lazy handle"
 _PATH_EVENTS = frozenset(("open", "os.listdir", "os.scandir", "os.mkdir", "os.chdir", "sqlite3.connect"))
 
 
+def missing_paths(error_text: str) -> list[str]:
+    """The relative paths that a failure with this `foreign_text` may have missed."""
+    words = _RELATIVE.findall(error_text) if _MISSING.search(error_text) else ()
+    return [word for word in words if "." in word.strip(".") or "/" in word or f"'{word}'" in error_text]
+
+
+def in_folder(outcome: Outcome, folder: str, error_text: str, *, is_in_node_folder: bool) -> Outcome:
+    """The outcome of a task that has started in its project folder, with a hint if it may have missed a file."""
+    if WORKING_FOLDER in error_text and (outcome.cause is Cause.COMMAND_FAILED or _MISSING.search(error_text)):
+        return outcome.with_remark(_OF_EARLIER_STEP)
+    if not (is_in_node_folder or NO_RELATIVE_FILE.match(error_text)):
+        return outcome
+    outcome = _with_folder(outcome, folder)
+    return replace(outcome, error=replace(outcome.error or ErrorInfo(), is_in_node_folder=is_in_node_folder))
+
+
 def _both(folder: str, users: str) -> str:
-    lack = (
-        "" if os.path.isdir(users) else ", which that host lacks; tasks can start there only after you copy or share it"
-    )
+    lack = "" if os.path.isdir(users) else ", which that host lacks"
     return f"{folder} (the folder of their node, not {users}{lack})"
 
 
@@ -129,7 +143,7 @@ class FolderCheck:
         found = decode(ended.dependencies).dependencies if may_have(ended.dependencies, Kind.CWD) else ()
         uses = {each.detail for each in found if each.kind is Kind.CWD and each.name == self._folder} - {INCIDENTAL}
         if may_miss and not uses and os.path.isdir(chosen):  # It has started there.
-            is_relative = _NO_RELATIVE_FILE.match(error_text)
+            is_relative = NO_RELATIVE_FILE.match(error_text)
             return _with_folder(outcome, chosen) if is_relative else outcome
         users = (uses or may_miss) and (chosen or self._folder_of(run, ask))
         if not users or os.path.realpath(users) == self._folder:
@@ -140,7 +154,7 @@ class FolderCheck:
         words = _RELATIVE.findall(error_text) if may_miss else ()
         if (
             not is_used
-            and not _NO_RELATIVE_FILE.match(error_text)
+            and not NO_RELATIVE_FILE.match(error_text)
             and not any(self._is_only_in(users, word) for word in words)
         ):
             return outcome

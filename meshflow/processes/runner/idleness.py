@@ -14,7 +14,7 @@ from typing import Any
 from meshflow.interpreter.loaded_modules import is_installed
 from meshflow.system import process_tree
 
-_OWN_THREADS = ("meshflow-answers", "meshflow-calls")
+_OWN_THREADS = ("meshflow-answers", "meshflow-calls", "meshflow-project")
 _WAITS = ("threading.Condition.wait", "threading.Thread.join", "threading.Thread._wait_for_tstate_lock")
 _IDLE_POOL = "concurrent.futures.thread._worker"
 _EVENT_LOOP = "asyncio.base_events.BaseEventLoop._run_once"

@@ -17,8 +17,8 @@ from meshflow.protocol.profile import profile_of
 from meshflow.sources import importer
 from meshflow.system.file_stamps import Stamp, stamp
 
-_OWN = (b"MESHFLOW_", b"TRACEPARENT")
-"""Variables that differ between all tasks."""
+_OWN = (b"MESHFLOW_", b"TRACEPARENT", b"PATH", b"PYTHONPATH")
+"""Variables that differ between all tasks, and those that lead to the local packages of an environment."""
 
 
 class ImportLog(MetaPathFinder):
@@ -38,7 +38,8 @@ class ImportLog(MetaPathFinder):
     def find_spec(self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None) -> None:
         """Called by `importlib`."""
         if self.profile and not process_environment.is_package_importing():
-            expected = {**self._variables, **profile_of(self.profile).variables}
+            adopted = process_environment.adopted_variables
+            expected = {**self._variables, **adopted, **profile_of(self.profile).variables}
             now, pinned = process_environment.environment(), process_environment.pinned_variables
             changed = [name for name in {*expected, *now} if expected.get(name) != now.get(name)]
             foreign = [name for name in changed if not name.startswith(_OWN) and os.fsdecode(name) not in pinned]

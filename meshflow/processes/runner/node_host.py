@@ -5,7 +5,9 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from meshflow.attempts.attempt import TaskAttempt
+from meshflow.attempts.host import Body, Execution
 from meshflow.attempts.recording_host import RecordingHost
+from meshflow.dependencies.observer import observer
 from meshflow.errors import RequestFailed
 from meshflow.models import calling, task_context
 from meshflow.models.job_options import JobOptions
@@ -20,12 +22,14 @@ from meshflow.processes.runner.reset import ProcessState
 from meshflow.protocol.jobs import SingleJob
 from meshflow.protocol.needs import NO_NEEDS
 from meshflow.protocol.outcomes import Outcome
+from meshflow.protocol.structs import replace
 from meshflow.protocol.suspension import EXCLUDE_WAITS, START_TIMEOUT
 from meshflow.system import process_group
 from meshflow.system.memory_file import MemoryFile
 from meshflow.system.shared_progress import HALT
 
 if TYPE_CHECKING:
+    from meshflow.processes.runner.project_guard import ProjectGuard
     from meshflow.processes.runner.task_caller import TaskCaller
 
 
@@ -39,6 +43,8 @@ class NodeHost(RecordingHost, frozen=False, kw_only=True):
     process_state: ProcessState
     passing: ResultPassing | None
     """None: no result stays in this process."""
+    guard: "ProjectGuard | None" = None
+    """None: the task does not start in a stand-in."""
 
     options: JobOptions | None = None
     """Those of the task, as soon as its own code has begun."""
@@ -48,9 +54,24 @@ class NodeHost(RecordingHost, frozen=False, kw_only=True):
 
     def load_task(self, job: SingleJob, defined_as: str) -> BaseTask:
         """Create the task anew. The path of its snapshot stays for the next task."""
+        if self.guard is not None:
+            observer.begin()
+            self.guard.begin()
         task = RecordingHost.load_task(self, job, defined_as)
         self.process_state.save_path()
+        if self.guard is not None and task.has_files:
+            self.guard.check()
+            self.guard.is_exempt = True
+            self.guard.end()
         return task
+
+    def execute(self, attempt: TaskAttempt, data: MultiTaskData, body: Body) -> Execution:
+        """Call `body`, and end the recording. Raises NeedsProject before anything of such an attempt is kept."""
+        guard = self.guard
+        if guard is None or guard.is_exempt:
+            return RecordingHost.execute(self, attempt, data, body)
+        execution = RecordingHost.execute(self, attempt, data, partial(guard.call, body))
+        return replace(execution, record=guard.checked_record(execution.record)) if execution.record else execution
 
     def begin(self, attempt: TaskAttempt) -> None:
         """Wait until the rates of the task let it begin. Raises as `limited.announce`."""
@@ -74,7 +95,10 @@ class NodeHost(RecordingHost, frozen=False, kw_only=True):
         keep = None
         if self.passing is not None and not (self.is_cached or self.caller):
             keep = partial(self.passing.keep, attempt, result)
-        return dump_data(result, move_to=partial(self.link.result_file, attempt.job), keep=keep)
+        pickled = dump_data(result, move_to=partial(self.link.result_file, attempt.job), keep=keep)
+        if self.guard is not None and isinstance(pickled, bytes):
+            self.guard.check_result(pickled)
+        return pickled
 
     def is_interrupted(self) -> bool:
         """Whether the node has told the task to end."""

@@ -56,7 +56,7 @@ from meshflow.protocol.node_actions import FETCH_DATA, FIND_FILES, LEND_SLOT, RE
 from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.permits import USE_PERMIT
 from meshflow.protocol.records import State
-from meshflow.protocol.requests import Answer, GetBlob, PutBlob
+from meshflow.protocol.requests import Answer, ExtendField, GetBlob, PutBlob, SetFields
 from meshflow.protocol.requests import Request as StoreRequest
 from meshflow.protocol.stored_blobs import ANSWER_S, FILES
 from meshflow.protocol.structs import Struct, field, replace
@@ -447,12 +447,17 @@ class _RunStore:
 class TaskClient(RunClient):
     """The connection of a task's signal and store to its run."""
 
+    before_effect: Callable[[], None] | None = None
+    """Called before the task changes its run. It raises if the attempt will be discarded."""
+
     def __init__(self, link: NodeLink, number: int) -> None:
         self._link = link
         self._number = number
 
     def send(self, request: Request) -> Response:
         """Send a request to the run; see `meshflow.models.signal`."""
+        if self.before_effect is not None:
+            self.before_effect()
         self.has_signalled = True
         arguments = dict(request.payload)
         data = arguments.pop("data", None)
@@ -482,6 +487,8 @@ class TaskClient(RunClient):
         Raises:
             RequestFailed: it was refused, or the task has ended.
         """
+        if self.before_effect is not None:
+            self.before_effect()
         self.has_signalled = True
         if action == SUSPEND and self._link.before_suspension is not None:
             self._link.before_suspension()
@@ -547,6 +554,8 @@ class TaskClient(RunClient):
         Raises:
             StoreUnavailable: the store did not answer.
         """
+        if self.before_effect is not None and isinstance(request, SetFields | ExtendField):
+            self.before_effect()
         reply = self._link.ask(self._number, StoreCall, wire.encode(request, is_sound=True))
         if reply.error:
             raise StoreUnavailable(reply.error)

@@ -21,6 +21,7 @@ from contextlib import suppress
 from termios import FIONREAD
 from typing import Any
 
+from meshflow.interpreter import process_environment
 from meshflow.system.reaper import MARK
 
 _PIPES = (1, 2)
@@ -88,6 +89,12 @@ class ProcessState:
         for fileno in _PIPES:
             fcntl.fcntl(fileno, fcntl.F_SETSIG, _MARKS + fileno)
 
+    def move_to(self, folder: str) -> None:
+        """From now on, tasks start in this folder."""
+        self.folder = folder
+        with suppress(OSError):  # The folder was removed.
+            os.chdir(folder)
+
     def save_path(self) -> None:
         """From now on, this module path is the initial state, because the code of a run adds its own folders."""
         if sys.path != self._path:
@@ -125,6 +132,8 @@ class ProcessState:
             with suppress(OSError):  # The folder was removed.
                 os.chdir(self.folder)
         if _environment() != self._environment:
+            wanted = self._environment | process_environment.adopted_variables
+            self._environment = {name: text for name, text in wanted.items() if text is not None}
             os.environb.clear()
             os.environb.update(self._environment)
             time.tzset()

@@ -34,7 +34,7 @@ from meshflow.attempts.attempt import AttemptEnd, TaskAttempt
 from meshflow.core import spans
 from meshflow.dependencies.observer import observer
 from meshflow.ids import RunId, dag_run_name, workflow_of
-from meshflow.interpreter import misfit
+from meshflow.interpreter import misfit, submitter_shell
 from meshflow.models import calling, task_context, task_notes
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.signal import TaskSignal
@@ -49,13 +49,14 @@ from meshflow.processes.runner.calls import Callees
 from meshflow.processes.runner.chains import Chain
 from meshflow.processes.runner.ends import TimedEnd, end_frame, plain_value
 from meshflow.processes.runner.failures import failure_outcome
-from meshflow.processes.runner.folder_note import NOTE_S, FolderCheck
+from meshflow.processes.runner.folder_note import NOTE_S, FolderCheck, in_folder
 from meshflow.processes.runner.import_log import ImportLog
 from meshflow.processes.runner.node_host import NodeHost
 from meshflow.processes.runner.node_link import NodeLink, TaskClient
 from meshflow.processes.runner.open_files import OpenFiles
 from meshflow.processes.runner.passing import ResultPassing
 from meshflow.processes.runner.reset import ProcessState
+from meshflow.processes.runner.start_folder import StartFolder
 from meshflow.processes.runner.taint import Taint
 from meshflow.protocol.jobs import (
     BatchJob,
@@ -160,6 +161,7 @@ class TaskRunner:
         observer.prepare()
         self._state = ProcessState()
         self._folder_check = FolderCheck(self._state.folder)
+        self._start = StartFolder(self._state)
         self._taint = Taint()
         self._open_files = OpenFiles()
         self._import_log = ImportLog()
@@ -200,6 +202,8 @@ class TaskRunner:
                 self._link.refuse(frame.number)
                 continue
             self._meter, misfit.began_at = Meter(), wall_clock()
+            if frame.job.profile != misfit.profile:
+                submitter_shell.adopt(frame.job.profile)
             self._import_log.profile = misfit.profile = frame.job.profile
             if (folders := frame.job.folders if isinstance(frame.job, DagJob) else ()) or run_folders.active:
                 task_folders.begin_job(folders, self._link)
@@ -230,6 +234,7 @@ class TaskRunner:
         self._codes.clear()
         self._bundles.clear()
         self._callees.clear()
+        self._start.close()
         observer.clear_code()
 
     def _run_job(self, number: int, job: Job, files: _Files, room_bytes: int) -> bool:
@@ -323,9 +328,15 @@ class TaskRunner:
         host = None
         error_text = ""
         try:
-            host = self._host(job, client, number, files, may_keep)
-            ended = self._attempt(pipeline.load(job, host, name), host)
+            ended = self._start.enter(self._bundle(job), job, self._link, client)
+            if ended is None:
+                host = self._host(job, client, number, files, may_keep)
+                ended = self._attempt(pipeline.load(job, host, name), host)
         except BaseException as exc:
+            used = self._start.use_after(exc)
+            if used and not isinstance(exc, Terminated) and os.getpid() == self._pid:
+                observer.end()
+                return self._discard(used, started_at)
             ended = self._failure(exc, host, is_called=job.called is not None)
             if job.directives.is_probe:
                 ended = pipeline.MUST_RUN  # The real attempt will tell.
@@ -333,6 +344,10 @@ class TaskRunner:
                 error_text = foreign_text(exc)
             if host is not None and host.caller is not None:
                 clear_frames(exc.__traceback__)  # Open generators can still make calls to clean up.
+        if self._start.guard is not None and host is not None and not host.has_executed:
+            used = self._start.use_without_execution(ended)
+            if used:
+                return self._discard(used, started_at)
         if host is not None and host.caller is not None:
             ended = host.caller.conclude(ended)
         del host  # Its caller holds the task.
@@ -355,13 +370,27 @@ class TaskRunner:
             spare.settle(keep=not is_last and self._link.has_task())
         return TimedEnd(ended, started_at, ended_at, is_last, client.has_signalled)
 
-    def _host(self, job: SingleJob, client: TaskClient, number: int, files: _Files, may_keep: bool) -> NodeHost:
+    def _discard(self, used: str, started_at: float) -> TimedEnd:
+        """The attempt has used the project in a stand-in. Its modules may remember what they have seen there."""
+        self._state.flush()
+        ended = self._start.discarded(used)
+        self._start.close()
+        return TimedEnd(ended, started_at, wall_clock(), is_last=True)
+
+    def _bundle(self, job: SingleJob) -> bundles.Bundle:
         digest = job.payload
         if digest not in self._bundles:
             self._bundles[digest] = bundles.Bundle(self._codes[digest])
             del self._codes[digest]
+        return self._bundles[digest]
+
+    def _host(self, job: SingleJob, client: TaskClient, number: int, files: _Files, may_keep: bool) -> NodeHost:
+        guard = self._start.guard
+        if guard is not None:
+            client.before_effect = guard.check
         return NodeHost(
-            bundle=self._bundles[digest],
+            bundle=self._bundles[job.payload],
+            guard=guard,
             run=self._workflow_id,
             dag=self._dag_name,
             store=DataStoreDocument(client.perform, self._workflow_id),
@@ -388,11 +417,22 @@ class TaskRunner:
 
     def _with_folder_notes(self, ended: AttemptEnd, job: SingleJob, number: int, error_text: str) -> AttemptEnd:
         """The end, with warnings about the folder in which relative paths have started."""
+        if self._start.guard is not None:
+            return ended
+        if self._start.project_path and not error_text:
+            return ended
+        if self._start.project_path:
+            is_in_node_folder = self._start.is_missing_from_project(error_text)
+            outcome = in_folder(
+                ended.outcome, self._start.project_path, error_text, is_in_node_folder=is_in_node_folder
+            )
+            return replace(ended, outcome=outcome)
         run = self._workflow_id
         ask_briefly = partial(self._link.ask_for_cached, number, timeout_s=NOTE_S)
         if note := self._folder_check.own_copy_note(ended.dependencies, run, ask_briefly):
             ended = replace(ended, outcome=ended.outcome.with_notes([note]))
-        folder = self._bundles[job.payload].folder
+        bundle = self._bundles[job.payload]
+        folder = bundle.folder if bundle.enters_folder else ""
         ask = TaskClient(self._link, number).ask
         return replace(ended, outcome=self._folder_check.apply(ended, folder, run, ask, error_text=error_text))
 

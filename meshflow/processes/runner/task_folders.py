@@ -101,3 +101,15 @@ def _ticket(node: NodeLink, folder: BoundFolder, *, is_starting: bool) -> Ticket
     if not isinstance(line, bytes):
         raise _ServerAway
     return from_line(line, Ticket)
+
+
+def access_without_waiting(node: NodeLink) -> FolderAccess:
+    """With it, a request raises VolumeFailed if the server is down."""
+
+    def ticket(folder: BoundFolder) -> Ticket:
+        try:
+            return _ticket(node, folder, is_starting=True)
+        except _ServerAway:
+            raise VolumeFailed(f"the host of the folder {folder} is down") from None
+
+    return FolderAccess(link_opener(ticket), find_server=partial(_find_server, node))

@@ -1,4 +1,4 @@
-"""Where the tasks of a run start: in the folder of their user, on the nodes of one pool, and under `strace`.
+"""Where the tasks of a run start: in its project folder, on the nodes of one pool, and under `strace`.
 
 The pool is stored in the option `queue` of each task, as users write it: `QUEUE@POOL`. Owners read it into the
 constraints of the task (`core/dispatch/constraints.py`).
@@ -6,23 +6,27 @@ constraints of the task (`core/dispatch/constraints.py`).
 
 import dataclasses
 import logging
+import os
 import re
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from itertools import combinations
 
 from meshflow.errors import UsageError
-from meshflow.packing.bundles import bound_to_folder
+from meshflow.packing.bundles import bound_to_folder, in_project
 from meshflow.packing.submission import Submission
+from meshflow.protocol import wire
 from meshflow.protocol.catalog import POOLS, pools_in
 from meshflow.protocol.graph import DagDefinition, Placement, Tasks, WorkflowSpec, compact
 from meshflow.protocol.limits import limit_of
 from meshflow.protocol.pools import Pool, own_queue
-from meshflow.protocol.profile import profile_of
+from meshflow.protocol.profile import Profile, profile_of
+from meshflow.protocol.project import READ_ON_IMPORT, Project
 from meshflow.protocol.structs import replace
 from meshflow.session.connection.mesh import Mesh
 from meshflow.session.runs.folders import with_folders
 from meshflow.session.runs.part import Part, restricted
+from meshflow.session.runs.project import with_earlier_project
 from meshflow.sources.profiling import digest
 
 _ACCOUNT = re.compile(r"(?:^| )(?:-A|-P|--account)[ =]?(\S+)")
@@ -37,6 +41,11 @@ def placed(submission: Submission, placement: Placement) -> Submission:
     dags = submission.dags
     if placement.is_here:
         dags = {name: _in_folder(dag, placement.folder) for name, dag in dags.items()}
+    project = submission.spec.project
+    if project is not None:  # A loader checks its folders itself (`client/load_checks.py`).
+        dags = {
+            name: dag if name == submission.spec.loader else _in_project(dag, project) for name, dag in dags.items()
+        }
     if placement.pool:
         dags = {name: _in_pool(dag, placement.pool) for name, dag in dags.items()}
     if placement.is_traced:
@@ -67,6 +76,8 @@ def placed_like(submission: Submission, spec: WorkflowSpec | None, mesh: Mesh, *
     if spec is None or spec.placement is None:
         return submission
     submission = prioritized(submission, spec.priority)
+    if spec.project is not None:
+        submission = with_earlier_project(submission, spec.project)
     if spec.placement.pool:
         check_placement(submission, spec.placement, mesh)
     return placed(restricted(submission, Part(spec.placement.only, spec.placement.until)), spec.placement)
@@ -98,12 +109,38 @@ def _warn_of_repeated_limits(submission: Submission) -> None:
 
 
 def _in_folder(dag: DagDefinition, folder: str) -> DagDefinition:
-    bundles = {old: bound_to_folder(data, folder) for old, data in dag.payloads.items()}
+    return _repacked(dag, lambda bundle: bound_to_folder(bundle, folder), lambda profile: _warm_in(profile, folder))
+
+
+def _in_project(dag: DagDefinition, project: Project) -> DagDefinition:
+    encoded = wire.encode(Project(project.folders, ()))
+    has_settings = any(os.fsencode(name) in project.names for name in READ_ON_IMPORT)
+
+    def change_profile(profile: Profile) -> Profile:
+        profile = _warm_in(profile, project.path)
+        return replace(profile, folder=project.folders[0].path) if has_settings else profile
+
+    dag = _repacked(dag, lambda bundle: in_project(bundle, encoded), change_profile)
+    return replace(dag, spec=replace(dag.spec, project=project.host))
+
+
+def _warm_in(profile: Profile, folder: str) -> Profile:
+    """Runs in different folders share no processes."""
+    return replace(profile, warm=digest(profile.warm, folder)) if profile.warm else profile
+
+
+def _repacked(
+    dag: DagDefinition,
+    change_bundle: Callable[[bytes], tuple[str, bytes]],
+    change_profile: Callable[[Profile], Profile],
+) -> DagDefinition:
+    bundles = {old: change_bundle(data) for old, data in dag.payloads.items()}
     spec = _with_tasks(dag, "payload", {old: new for old, (new, _) in bundles.items()}).spec
 
     def own(encoded: bytes) -> bytes:
         profile = profile_of(encoded)
-        return replace(profile, warm=digest(profile.warm, folder)).encoded() if profile.warm else encoded
+        changed = change_profile(profile)
+        return encoded if changed is profile else changed.encoded()
 
     others = tuple((own(profile), tuple(bundles[old][0] for old in codes)) for profile, codes in spec.other_profiles)
     return DagDefinition(replace(spec, profile=own(spec.profile), other_profiles=others), dict(bundles.values()))

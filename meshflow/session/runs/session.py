@@ -172,6 +172,7 @@ class Session:
         keep_going: bool = False,
         id: str | None = None,
         here: bool = False,
+        node_folder: bool = False,
         pool: str | None = None,
         priority: int = 0,
         remake: bool = False,
@@ -193,6 +194,7 @@ class Session:
         from meshflow.session.runs.folders import with_folders
         from meshflow.session.runs.part import Part, restricted
         from meshflow.session.runs.placement import check_placement, placed, prioritized, remaking
+        from meshflow.session.runs.project import with_project
         from meshflow.session.runs.start_times import start_of
         from meshflow.session.runs.unserved_queues import warn_of_unserved_queues
         from meshflow.sources.script import current_folder
@@ -206,6 +208,7 @@ class Session:
         part = self._completed_part(submission, part) if part.only else part
         placement = Placement(current_folder(), bool(here), pool or "", bool(trace), part.only, part.until)
         check_placement(submission, placement, self.mesh)
+        submission = with_project(submission, self.mesh, placement, node_folder=node_folder)
         submission = prioritized(placed(restricted(submission, part), placement), priority)
         submission = remaking(submission) if remake else submission
         record, requests = creation_requests(

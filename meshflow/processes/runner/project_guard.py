@@ -1,0 +1,262 @@
+"""Notices when a task uses a project that its host does not see (`docs/internals/project-folder.md`).
+
+Invariants:
+1. An attempt that has used the project is discarded, however it ends, and its process runs no further task.
+2. From that use on, it sends no request to its run.
+"""
+
+import os
+import re
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from types import FrameType
+from typing import Any, TypeVar
+
+from meshflow.dependencies import frames
+from meshflow.dependencies.observer import observer
+from meshflow.dependencies.paths import absolute_path, dependency_name, encode_record
+from meshflow.dependencies.recording import Recording
+from meshflow.errors import MeshflowError
+from meshflow.processes.runner import termination
+from meshflow.processes.runner.folder_note import NO_RELATIVE_FILE, missing_paths
+from meshflow.processes.runner.stand_in import StandIn
+from meshflow.protocol.dependencies import Dependency, Kind, decode
+from meshflow.protocol.project import READ_ON_IMPORT, Project
+
+T = TypeVar("T")
+
+_LISTINGS = frozenset(("os.listdir", "os.scandir"))
+_READS = frozenset(("os.chdir", *_LISTINGS))
+_WRITES = frozenset(("os.mkdir", "os.remove", "os.rmdir", "os.truncate", "sqlite3.connect", "shutil.rmtree"))
+_MOVES = frozenset(("os.rename", "os.link", "os.symlink"))
+_PROGRAMS = {"subprocess.Popen": 1, "os.posix_spawn": 1, "os.exec": 1, "os.system": 0}
+"""Each with the place of the command among the arguments of its event."""
+_EVENTS = frozenset(("open", "os.fork", *_READS, *_WRITES, *_MOVES, *_PROGRAMS))
+_WRITE_FLAGS = os.O_WRONLY | os.O_RDWR | os.O_CREAT
+_WORD = re.compile(r"""[^\s'"=<>()|;&,]+""")
+_MAX_LINKS = 20_000
+_POLL_S = 0.5
+_UNNAMED = "a file that a program or compiled code opens"
+
+
+class NeedsProject(BaseException):
+    """Ends such an attempt early. `except Exception` does not catch it."""
+
+
+class ProjectGuard:
+    """For the tasks of one process. `list_project` asks the project's host for its present names, and raises
+    MeshflowError if that is impossible. Creating the object raises as `StandIn`."""
+
+    def __init__(self, project: Project, list_project: Callable[[], Iterable[str]]) -> None:
+        self.project = project
+        names = [*map(os.fsdecode, project.names)]
+        self.stand_in = StandIn(os.path.basename(project.path), names, map(os.fsdecode, project.parent_names))
+        self._list_project = list_project
+        self._settings = {name: package for name, package in READ_ON_IMPORT.items() if name in names}
+        self._roots = tuple([f"{each.path}/" for each in project.bound_folders if _is_specific(each.path)])
+        self._root_bytes = os.fsencode(self.stand_in.root)
+        self._found = ""
+        self._listed: set[str] = set()
+        self._is_watching = False
+        self._has_listed = False
+        self._event_count = 0
+        self._recording = Recording()
+        self._pid = os.getpid()
+        self.is_exempt = False
+        """Whether the loaded task works in a folder of its own, and so has other checks (`task_folders.py`)."""
+        sys.addaudithook(self._on_event)
+        threading.Thread(target=self._poll, name="meshflow-project", daemon=True).start()
+
+    def begin(self) -> None:
+        """An attempt is about to be loaded, and the observer records it."""
+        self.stand_in.forget_lookups()
+        self.is_exempt = False
+        self._is_watching = True
+        self._has_listed = False
+        self._event_count = 0
+        self._recording = observer.recording
+
+    def end(self) -> None:
+        """The attempt has ended."""
+        self._is_watching = False
+
+    def check(self) -> None:
+        """Raises NeedsProject if the running attempt has used the project."""
+        if self.use():
+            raise NeedsProject
+
+    def use(self) -> str:
+        """What the attempt has used of the project, for people; empty: nothing."""
+        if self._found or not self._is_watching:
+            return self._found
+        self._is_watching = False
+        with observer.paused():
+            events = self._recording.events[self._event_count :]
+            self._event_count += len(events)
+            in_stand_in = self.stand_in.use()
+            named = next(self._project_files(events), "") if events else ""
+            self._found = self._found or named or in_stand_in or ("" if in_stand_in is None else _UNNAMED)
+        self._is_watching = True
+        for name, package in self._settings.items():
+            if package in sys.modules:  # It may have been imported in advance, in another folder.
+                self._found = self._found or name
+        return self._found
+
+    def call(self, body: Callable[[], T]) -> T:
+        """Run the task. The observer looks at the task's constants afterwards, which is no use of the stand-in."""
+        try:
+            return body()
+        finally:
+            self.use()
+            self.end()
+
+    def note_record(self, record: bytes) -> None:
+        """The attempt has this record, or has found an earlier result with it."""
+        if self.is_exempt:
+            return
+        with observer.paused():
+            self._found = self._found or next(self._project_files(decode(record).dependencies), "")
+
+    def note_failure(self, text: str) -> None:
+        """The attempt has failed with this `foreign_text`. Compiled code may have missed a file that is newer than
+        the submission, or that it has got by an absolute path."""
+        if self.is_exempt:
+            return
+        words = missing_paths(text)
+        paths = [os.path.normpath(f"{self.stand_in.path}/{word}") for word in words]
+        absolute = [word.rstrip(".:") for word in _WORD.findall(text) if word.startswith(self._roots)]
+        with observer.paused():
+            self._found = self._found or next(self._project_files(map(_as_event, absolute)), "")
+            self._found = self._found or next(self._project_files(map(_as_event, paths)), "")
+        if NO_RELATIVE_FILE.match(text):  # The project's host has the last word on the error.
+            self._found = self._found or next(iter(words), _UNNAMED)
+
+    def check_result(self, pickled: bytes) -> None:
+        """The path of the stand-in must not reach another task. Raises as `check`."""
+        if self._root_bytes in pickled:
+            self._found = self._found or "the path of the current folder"
+        if self._found:
+            raise NeedsProject
+
+    def checked_record(self, record: bytes) -> bytes:
+        """The record that the attempt would have had in the project. Raises as `check`."""
+        self.note_record(record)
+        if self._found:
+            raise NeedsProject
+        found = decode(record).dependencies
+        start = self.stand_in.path
+        moved = [
+            each._replace(name=self.project.path + each.name.removeprefix(start))
+            if f"{each.name}/".startswith(f"{start}/")
+            else each
+            for each in found
+        ]
+        return record if moved == [*found] else encode_record(moved)
+
+    # --- names ---
+
+    def _project_files(self, events: Iterable[Dependency]) -> Iterator[str]:
+        """Those among the paths of these events, relative to the project. Other paths in the stand-in are scratch
+        files, or are missing in the project too."""
+        start = f"{self.stand_in.path}/"
+        for each in events:
+            if each.name == self.stand_in.path and each.kind is Kind.LISTED:
+                yield "the list of its files"
+            elif each.name.startswith(start):
+                name = each.name.removeprefix(start)
+                if name not in READ_ON_IMPORT and self._has_name(name):
+                    yield name
+            elif f"{each.name}/".startswith(self._roots) and self._is_in_project(each):
+                yield each.name if each.name == self.project.path else os.path.relpath(each.name, self.project.path)
+
+    def _is_in_project(self, event: Dependency) -> bool:
+        """For an absolute path below one of the roots. A host may have files of its own there, as in a home folder.
+        Code comes from the snapshot."""
+        path = event.name
+        if event.kind is Kind.CWD or not dependency_name(path).startswith("/") or path.endswith(".py"):
+            return False
+        if event.kind in (Kind.WROTE, Kind.APPENDED, Kind.LISTED):
+            return True
+        name = path.removeprefix(f"{self.project.path}/")
+        return name == path or self._has_name(name)
+
+    def _has_name(self, path: str) -> bool:
+        top = path.partition("/")[0]
+        return top in self.stand_in.names or top in self.update_names()
+
+    def update_names(self) -> set[str]:
+        """The present names, because earlier tasks may have created files. Asked at most once in an attempt."""
+        if not self._has_listed:
+            self._has_listed = True
+            with suppress(MeshflowError):
+                self._listed = {*self._list_project()}
+            if len(self._listed) > _MAX_LINKS:
+                self._found = self._found or "one of its many files"
+            else:
+                self.stand_in.add(self._listed)
+        return self._listed
+
+    # --- stopping an attempt early ---
+
+    def _poll(self) -> None:
+        """A task may wait for a file, or compute for hours after it has missed one."""
+        while not self.stand_in.is_removed:
+            time.sleep(_POLL_S)
+            if self._is_watching and (self._found or self.stand_in.has_lookups()):
+                termination.run_in_main_thread(self._interrupt)
+
+    def _interrupt(self) -> None:
+        if self._is_watching:
+            self.check()
+
+    def _on_event(self, event: str, arguments: tuple[Any, ...]) -> None:
+        if not self._is_watching or event not in _EVENTS or not (observer.is_recording or event in _PROGRAMS):
+            return
+        self._is_watching = False
+        try:
+            with observer.paused():
+                self._found = self._found or self._use_by(event, arguments, sys._getframe(1))
+        finally:
+            self._is_watching = True
+        if not self._found or not (event in _PROGRAMS or frames.is_observed(sys._getframe(1))):
+            return
+        if os.getpid() == self._pid and threading.current_thread() is threading.main_thread():
+            raise NeedsProject
+        self.stand_in.note_lookup()
+        raise OSError(f"this host does not see the folder {self.project.path}")  # A pool passes only such errors on.
+
+    def _use_by(self, event: str, arguments: tuple[Any, ...], frame: FrameType) -> str:
+        if event in _PROGRAMS or event == "os.fork":
+            self.update_names()
+            words = _WORD.findall(_text_of(arguments[_PROGRAMS[event] :][:2])) if arguments else ()
+            events = [_as_event(word) for word in words if word.startswith("/")]
+        elif frames.is_observed(frame):
+            is_write = event not in _READS and (event != "open" or bool(arguments[2] & _WRITE_FLAGS))
+            paths = [each for each in arguments[: 2 if event in _MOVES else 1] if not isinstance(each, int | None)]
+            kind = Kind.WROTE if is_write else Kind.LISTED if event in _LISTINGS else Kind.READ
+            is_below_descriptor = frames.module_of(frame) == "shutil" and event != "shutil.rmtree"
+            texts = [text for text in map(os.fsdecode, paths) if text[:1] == "/" or not is_below_descriptor]
+            events = [Dependency(kind, absolute_path(text)) for text in texts]
+        else:
+            return ""
+        return next(self._project_files(events), "")
+
+
+def _as_event(path: str) -> Dependency:
+    return Dependency(Kind.READ, path)
+
+
+def _text_of(value: object) -> str:
+    """The words of a command, and its folder."""
+    if isinstance(value, list | tuple):
+        return " ".join(map(_text_of, value))
+    return os.fsdecode(value) if isinstance(value, str | bytes | os.PathLike) else ""
+
+
+def _is_specific(folder: str) -> bool:
+    """Paths below the root or a temporary folder are not taken for those of a project."""
+    return not f"{tempfile.gettempdir()}/".startswith(os.path.join(folder, ""))

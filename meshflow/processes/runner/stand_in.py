@@ -1,0 +1,137 @@
+"""A folder that stands in for a project which this host does not see, and that notices every use.
+
+It has a symbolic link for each name of the project. All lead to one link that points to itself, so nothing can be read
+or written. The kernel sets the access time of that link when anybody follows it, and that of the folder when anybody
+lists it. So compiled code and child programs are noticed too.
+"""
+
+import os
+import posix
+import shutil
+import tempfile
+from collections.abc import Iterable
+from contextlib import suppress
+
+from meshflow.system.folder_identity import own_view
+
+_PREFIX = "meshflow-project-"
+_LOOP = "loop"
+_PARENT = "parent"
+
+_stat = posix.stat
+"""That of `os` is observed."""
+
+
+class StandIn:
+    """For a project with the folder name `name`. Creating the object raises OSError if no disk keeps access times."""
+
+    def __init__(self, name: str, names: Iterable[str], parent_names: Iterable[str]) -> None:
+        self.root = _new_root()
+        self._loop = f"{self.root}/{_LOOP}"
+        self._parent = f"{self.root}/{_PARENT}"
+        self.path = f"{self._parent}/{name or 'root'}"
+        self.names: set[str] = set()
+        self.is_removed = False
+        os.makedirs(self.path)
+        self._parent_names = {*parent_names, os.path.basename(self.path)}
+        for each in self._parent_names - {os.path.basename(self.path)}:
+            os.symlink(self._loop, f"{self._parent}/{each}")
+        _reset_times(self._parent)
+        _reset_times(self.path)
+        self.add(names)
+
+    def add(self, names: Iterable[str]) -> None:
+        """The project has these names too. Those that the task has just created stay as they are."""
+        new = {*names} - self.names
+        if not new:
+            return
+        before = _stat(self.path)
+        for name in new:
+            with suppress(FileExistsError):
+                os.symlink(self._loop, f"{self.path}/{name}")
+                self.names.add(name)
+        os.utime(self.path, ns=(before.st_atime_ns, before.st_mtime_ns))
+
+    def use(self) -> str | None:
+        """None: nobody has used the project's files, or has left others. Otherwise the name of a file that was left,
+        or an empty text."""
+        if self.has_lookups():
+            return ""
+        try:
+            for folder, known in ((self.path, self.names), (self._parent, self._parent_names)):
+                status = _stat(folder)
+                if status.st_atime_ns:
+                    return ""
+                if status.st_mtime_ns and (changed := self._changed_entry(folder, known)):
+                    return os.path.relpath(f"{folder}/{changed}", self.path)
+        except OSError:  # The task has removed it.
+            return ""
+        return None
+
+    def _changed_entry(self, folder: str, known: set[str]) -> str:
+        """A scratch file that is gone again does not count. A link that was replaced or removed does."""
+        with os.scandir(folder) as entries:
+            found = {entry.name: entry.is_symlink() or entry.path == self.path for entry in entries}
+        changed = sorted({name for name, is_own in found.items() if not is_own} | (found.keys() ^ known))
+        os.utime(folder, ns=(0, 1 if changed else 0))
+        return changed[0] if changed else ""
+
+    def has_lookups(self) -> bool:
+        """Whether anybody has used one of the names."""
+        try:
+            return bool(_stat(self._loop, follow_symlinks=False).st_atime_ns)
+        except OSError:  # The task has removed it.
+            return True
+
+    def note_lookup(self) -> None:
+        """Make `has_lookups` true, also for the parent of this process."""
+        with suppress(OSError):
+            _stat(self._loop)
+
+    def forget_lookups(self) -> None:
+        """Between two tasks, MeshFlow itself looks at the names."""
+        if self.has_lookups():
+            _reset_times(self._loop)
+
+    def remove(self) -> None:
+        """Remove it, with all that discarded attempts have written."""
+        self.is_removed = True
+        shutil.rmtree(self.root, ignore_errors=True)
+
+
+def _reset_times(path: str) -> None:
+    os.utime(path, ns=(0, 0), follow_symlinks=False)
+
+
+def _new_root() -> str:
+    """A private folder with the link that points to itself, on a disk that keeps access times."""
+    for place in (tempfile.gettempdir(), "/dev/shm"):
+        with suppress(OSError):
+            prefix = f"{_PREFIX}{own_view()}-"
+            _remove_orphans(place, prefix)
+            root = os.path.realpath(tempfile.mkdtemp(prefix=f"{prefix}{os.getpid()}-", dir=place))
+            if _keeps_access_times(root):
+                return root
+            shutil.rmtree(root)
+    raise OSError("no temporary folder keeps access times")
+
+
+def _keeps_access_times(root: str) -> bool:
+    loop = f"{root}/{_LOOP}"
+    os.symlink(_LOOP, loop)
+    _reset_times(loop)
+    _reset_times(root)
+    os.listdir(root)
+    with suppress(OSError):
+        _stat(loop)
+    is_kept = bool(_stat(loop, follow_symlinks=False).st_atime_ns and _stat(root).st_atime_ns)
+    _reset_times(loop)
+    return is_kept
+
+
+def _remove_orphans(place: str, prefix: str) -> None:
+    """Those of killed processes."""
+    for name in os.listdir(place):
+        pid = name.removeprefix(prefix).partition("-")[0]
+        if name.startswith(prefix) and pid.isdecimal() and not os.path.exists(f"/proc/{pid}"):
+            shutil.rmtree(f"{place}/{name}", ignore_errors=True)

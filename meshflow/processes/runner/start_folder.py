@@ -1,0 +1,146 @@
+"""In a task process: the folder in which each task starts (`docs/internals/project-folder.md`)."""
+
+import os
+from functools import partial
+from typing import TYPE_CHECKING
+
+from meshflow.attempts.attempt import AttemptEnd
+from meshflow.attempts.run_client import RunClient
+from meshflow.dependencies import states
+from meshflow.dependencies.observer import observer
+from meshflow.errors import MeshflowError
+from meshflow.ids import workflow_of
+from meshflow.packing.bundles import Bundle
+from meshflow.processes.runner import task_folders
+from meshflow.processes.runner.folder_note import missing_paths
+from meshflow.processes.runner.node_link import NodeLink
+from meshflow.processes.runner.reset import ProcessState
+from meshflow.protocol import wire
+from meshflow.protocol.dependencies import Dependency, Kind
+from meshflow.protocol.directives import Start
+from meshflow.protocol.graph import WorkflowSpec
+from meshflow.protocol.jobs import SingleJob
+from meshflow.protocol.outcomes import Cause, ErrorInfo, Outcome
+from meshflow.protocol.records import State
+from meshflow.protocol.requests import GetBlob
+from meshflow.system.error_analysis import foreign_text
+from meshflow.volumes.run_folders import RunFolders
+
+if TYPE_CHECKING:
+    from meshflow.processes.runner.project_guard import ProjectGuard
+
+_NOT_STARTED = AttemptEnd(State.QUEUED, Outcome(Cause.NEEDS_PROJECT), b"", None)
+
+
+class StartFolder:
+    """Moves the process, whose `state` is that of its node, to the folder of each task."""
+
+    def __init__(self, state: ProcessState) -> None:
+        self.guard: ProjectGuard | None = None
+        """None: the running task is not in a stand-in."""
+        self.project_path = ""
+        """Empty: it is not in the project either."""
+        self._node_folder = state.folder
+        self._state = state
+        self._entered: tuple[object, ...] = ()
+        self._may_fall_back = False
+        self._own_guard: ProjectGuard | None = None
+        self._guarded_run = ""
+
+    def enter(self, bundle: Bundle, job: SingleJob, node: NodeLink, client: RunClient) -> AttemptEnd | None:
+        """Before the task of a job is loaded. Returns the end of its attempt if it cannot start on this host."""
+        start = job.directives.start
+        if self._entered == (bundle, start, job.attempt.run):
+            return None
+        self._entered = ()
+        self.guard = None
+        self.project_path = ""
+        self._may_fall_back = not bundle.folder
+        project = bundle.project
+        folder = self._node_folder
+        if project is not None and start is not Start.NODE_FOLDER:
+            folders = RunFolders(project.bound_folders, task_folders.access_without_waiting(node))
+            if folders.sees_all and os.access(f"{project.path}/.", os.X_OK):
+                self.project_path = project.path
+                folder = project.path
+            elif start is not Start.ANYWHERE:
+                self.guard = None if start is Start.PROJECT else self._guard_for(job, folders, client)
+                if self.guard is None:
+                    return _NOT_STARTED
+                folder = self.guard.stand_in.path
+                states.stand_ins[folder] = project.path
+        bundle.enters_folder = self.guard is None and start is not Start.NODE_FOLDER
+        self._state.move_to(folder)
+        self._entered = bundle, start, job.attempt.run
+        return None
+
+    def _guard_for(self, job: SingleJob, folders: RunFolders, client: RunClient) -> "ProjectGuard | None":
+        """None: this host cannot notice a use."""
+        from meshflow.processes.runner.project_guard import ProjectGuard  # Only other hosts need it.
+
+        run = workflow_of(job.attempt.run)
+        if self._own_guard is not None and self._guarded_run == run:
+            return self._own_guard
+        try:
+            stored = client.ask(GetBlob(run, "workflow"))
+            spec = wire.decode(WorkflowSpec, stored) if isinstance(stored, bytes) else None
+            if spec is None or spec.project is None:
+                return None
+            if self._own_guard is None or self._own_guard.project.path != spec.project.path:
+                self.close()
+                self._own_guard = ProjectGuard(spec.project, partial(_names_on_server, folders, spec.project.path))
+        except (OSError, MeshflowError):
+            return None
+        self._own_guard.stand_in.add(map(os.fsdecode, spec.project.names))  # A warm process serves several runs.
+        if spec.loader:  # These names are as old as the schedule.
+            self._own_guard.update_names()
+        self._guarded_run = run
+        return self._own_guard
+
+    def use_after(self, error: BaseException) -> str:
+        """What an attempt that has raised this has used of the project in a stand-in; empty: nothing."""
+        if self.guard is None:
+            return ""
+        if not self.guard.use():
+            self.guard.note_failure(foreign_text(error))
+        return self.guard.use()
+
+    def use_without_execution(self, ended: AttemptEnd) -> str:
+        """The same for a split, a failure, or an earlier result, which may hold for an outdated copy only."""
+        assert self.guard is not None
+        if ended.dependencies:
+            self.guard.note_record(ended.dependencies)
+        used = self.guard.use()
+        self.guard.end()
+        return used
+
+    def discarded(self, file: str) -> AttemptEnd:
+        """The end of an attempt in a stand-in that has used this file."""
+        has_file = self._may_fall_back and os.path.lexists(os.path.join(self._node_folder, file))
+        error = ErrorInfo(is_in_node_folder=True) if has_file else None
+        return AttemptEnd(State.QUEUED, Outcome(Cause.NEEDS_PROJECT, file, error=error), b"", None)
+
+    def is_missing_from_project(self, error_text: str) -> bool:
+        """Whether a task that has failed in the project with this text would find its file in the node's folder."""
+        return self._may_fall_back and any(
+            os.path.exists(f"{self._node_folder}/{path}") and not os.path.exists(f"{self.project_path}/{path}")
+            for path in missing_paths(error_text)
+        )
+
+    def close(self) -> None:
+        """Remove the stand-in."""
+        self._entered = ()
+        if self._own_guard is not None:
+            with observer.paused():
+                self._own_guard.stand_in.remove()
+            self._own_guard = None
+
+
+def _names_on_server(folders: RunFolders, path: str) -> list[str]:
+    link = folders.link(path)
+    if link is None:  # This host only lacks the folder of the script.
+        return os.listdir(path)
+    try:
+        return link.state_of(Dependency(Kind.LISTED, path)).splitlines()
+    finally:
+        link.close()  # A draining server waits for its connections.

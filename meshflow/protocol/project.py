@@ -1,0 +1,47 @@
+"""The folder in which the tasks of a run start (`docs/internals/project-folder.md`)."""
+
+import os
+from typing import NamedTuple
+
+from meshflow.protocol.folders import BoundFolder, FolderIdentity
+from meshflow.protocol.member import HostPath
+from meshflow.protocol.structs import Struct
+
+READ_ON_IMPORT = {"matplotlibrc": "matplotlib", ".numba_config.yaml": "numba"}
+"""Files in the current folder that a package reads when it is imported, each with that package."""
+
+
+class ProjectHost(NamedTuple):
+    """What owners know of a project."""
+
+    place: HostPath
+    queues: tuple[str, ...]
+    """Those that the host has served at the submission."""
+
+
+class Project(Struct, tag=245):
+    """The project of a run, as its submitter has seen it."""
+
+    folders: tuple[FolderIdentity, ...]
+    """Tasks start in the first. A second one has the script, which reaches its files through `__file__`."""
+    queues: tuple[str, ...]
+    """As in `ProjectHost`."""
+    names: tuple[bytes, ...] = ()
+    """The entries of the first folder. Of a large folder, only some. Bundles have none, because they are many."""
+    parent_names: tuple[bytes, ...] = ()
+    """The same for the folder above it."""
+
+    @property
+    def path(self) -> str:
+        """Where tasks start."""
+        return os.fsdecode(self.folders[0].path)
+
+    @property
+    def bound_folders(self) -> tuple[BoundFolder, ...]:
+        """The folders, which the submitter's host serves."""
+        return tuple([BoundFolder(each, each.host) for each in self.folders])
+
+    @property
+    def host(self) -> ProjectHost:
+        """For the owners of its dag runs."""
+        return ProjectHost(self.bound_folders[0].place, self.queues)
