@@ -90,7 +90,7 @@ EXTRAS := h5py netCDF4 pandas==3.1.2 pillow polars pyarrow pydantic-settings pyt
 extras: $(VENV)/.test ## Install pandas, scikit-learn, xarray and other small libraries without which some tests skip
 	@$(call install,$(EXTRAS))
 
-LIBRARIES := astropy jax matplotlib numba opencv-python-headless torch
+LIBRARIES := astropy jax numba opencv-python-headless torch
 
 libraries: extras ## Install torch, jax and other large libraries too, and run a workflow with each
 	@$(PIP) install -qq $(LIBRARIES)

@@ -157,6 +157,7 @@ def check_command(lab: Lab, machine: str, command: str, shown: str) -> None:
 
 def test_the_commands_of_the_tutorial_print_what_it_shows(lab: Lab) -> None:
     follow(lab, "tutorial.md")
+    assert (lab.folder("lab1") / "expansion.png").read_bytes().startswith(b"\x89PNG")
     assert not lab.nodes
     assert not list(lab.root.glob(f"*/{UP}"))
 
