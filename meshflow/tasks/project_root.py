@@ -26,14 +26,15 @@ _MAX_SHEET_WORDS = 200
 def root_above(folder: str, steps: Sequence["Step"], arguments: Mapping[str, object]) -> str:
     """The folder above the script's `folder` that has the inputs of the steps; empty: the script's folder stays."""
     own = [step for step in steps if step.volume is None or (step.volume.name, step.volume.url) == ("project", folder)]
-    if run_folders.active is not None and run_folders.active.folders:  # A schedule has chosen when it was added.
-        bound = [each.path for each in run_folders.active.folders]
-        above = [path for path in bound if key_in(path, folder)]
-        if folder in bound or not any(step.volume for step in own):
-            return ""
-        if above:
-            return max(above, key=len)
     current = current_folder()
+    if run_folders.active is not None and run_folders.active.folders:  # A schedule is being loaded.
+        bound = [each.path for each in run_folders.active.folders]
+        above = max((path for path in bound if key_in(path, folder)), key=len, default="")
+        if not any(step.volume for step in own) or (folder in bound and not above):
+            return ""
+        if above and folder not in bound:
+            return above
+        current = above or current
     if current == "/" or not key_in(current, folder):
         return ""
     patterns = [*_source_patterns(own, steps, arguments)]
