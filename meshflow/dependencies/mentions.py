@@ -31,6 +31,8 @@ _PYTHON = re.compile(r"python[\d.]*")
 _COMPUTED = re.compile(rf"{UNKNOWN}|\$_")
 _WILDCARDS = re.compile(r"(?:[*?]|\[[^\]/]+\])+")
 _PATH = re.compile(r"[\w.*@+][^\n\0\"'`$;&|<>={}\\]{0,250}")
+_COMPUTED_FILE = re.compile(r"\w[\w.*+-]*\.[A-Za-z]\w*")
+"""A name at the top with a fixed start and a suffix, as `gain*.txt`. Other patterns there would match too much."""
 _QUOTED = re.compile(r""""([^"\n]*)"|'([^'\n]*)'""")
 _IMPORT = re.compile(r"\bimport\b")
 _LISTING = re.compile(r"""\b(?:list\.files|dir|dir_ls|readdir|listdir|scandir)\(\s*(?:path\s*=\s*)?(?:["']([^"']*))?""")
@@ -73,7 +75,7 @@ class Mentions:
         elif path := _normalized(_COMPUTED.sub("*", text)):
             if "*" not in path:
                 self.names.add(path)
-            elif "/" in path.partition("*")[0]:
+            elif "/" in path.partition("*")[0] or _COMPUTED_FILE.fullmatch(path):
                 self.guesses.add(_WILDCARDS.sub("*", path))
 
     def add_pattern(self, text: str) -> None:

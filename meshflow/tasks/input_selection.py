@@ -57,6 +57,7 @@ class InputSelector:
         self._real = cache(os.path.realpath)
         self._is_file = cache(os.path.isfile)
         self._is_folder = cache(os.path.isdir)
+        self._is_environment = cache(_is_environment)
         self._outputs_for = cache(self._find_outputs)
         self._is_declared = cache(self._find_declaration)
         self._inputs: set[str] = set()
@@ -136,6 +137,7 @@ class InputSelector:
 
         declared = (use.inputs | use.outputs) - {ALL}
         names = {*filter(_is_key, mentions.names - mentions.written - declared)}
+        names = {name for name in names if not self._is_environment(f"{top}/{name.partition('/')[0]}")}
         settings = settings_files.settings_of(mentions) - declared
         present = {name for name in names | settings if self._is_file(f"{top}/{name}")}
         others = [folder for folder in self._projects if folder != top]
@@ -179,6 +181,11 @@ class InputSelector:
 
 def _is_key(path: str) -> bool:
     return not is_outside(path) and path.partition("/")[0] != RESERVED
+
+
+def _is_environment(folder: str) -> bool:
+    """The copy of a program from there would run with other packages."""
+    return os.path.exists(f"{folder}/pyvenv.cfg") or os.path.exists(f"{folder}/conda-meta")
 
 
 def _has_undeclared_match(folder: str, text: str, declared: Iterable[str]) -> bool:

@@ -22,6 +22,7 @@ from meshflow.errors import UsageError
 from meshflow.protocol.records import State
 from meshflow.session.runs.provenance import provenance
 from tests.patience import PATIENCE_S
+from tests.system.real_mesh import eventually
 from tests.volumes.pipelines import ran
 from tests.volumes.test_project_scripts import CELL, NOTEBOOK, completed, packed, write
 
@@ -238,6 +239,19 @@ def test_a_notebook_that_climbs_starts_in_its_own_folder(client: Client, top: Pa
     assert outputs(top) == {"up": b"1\nb\n", "top": b"1\n"}
 
 
+def test_a_row_gets_a_file_at_the_top_whose_name_it_computes(client: Client, top: Path) -> None:
+    write(top, {"gain1.txt": "7"})
+    read = "ShellTask('read', '(cat gain$n.txt || echo missing) > out/$n', outputs=['out/$n'])"
+    completed(run(client, top, read + ".map([{'n': 1}])"))
+    assert outputs(top) == {"1": b"7"}
+
+
+def test_a_step_does_not_get_the_python_of_an_environment_without_its_packages(client: Client, top: Path) -> None:
+    subprocess.run([sys.executable, "-m", "venv", "--without-pip", top / ".venv"], check=True)
+    handle = run(client, top, step("prefix", ".venv/bin/python -V"))
+    assert handle.wait(PATIENCE_S) is State.FAILED
+
+
 def test_the_dry_run_reports_a_missing_script(top: Path) -> None:
     made = "ShellTask('made', ['echo true > a.sh', 'sh a.sh'], log='made.log')()"
     packed(top, step("typo", "$python scripts/cuont.py"), made)
@@ -259,6 +273,13 @@ def test_a_script_in_a_subfolder_finds_its_inputs(
     write(top, {f"{data}raw/a": "scheduled"})
     completed(client.submit_packed(with_loader(packed(top / "workflow"), {})))
     assert outputs(top / data) == {"a": b"scheduled"}
+
+    write(top, {f"{data}raw/a": "watched"})
+    watch = client.schedules.watch("*.csv", "workflow/flow.py", existing=True, quiet_for=0.1)
+    last = eventually(lambda: next(each.last for each in client.schedules.all() if each.id == watch.id), "a run")
+    completed(client.run(last.run))
+    client.schedules.remove(watch.id)
+    assert outputs(top / data) == {"a": b"watched"}
 
     write(top, {f"{data}raw/a": "retried"})
     monkeypatch.chdir(top.parent)
