@@ -384,6 +384,11 @@ class Observer:
         elif self._muted is not None:
             self._muted.events += found
 
+    def record_read(self, path: str) -> None:
+        """The task depends on a file that its process has read earlier."""
+        if self._recording is not None:
+            self._handle(lambda recording, _: recording.add_read(path), ())
+
     def record_variable(self, name: str) -> None:
         """The task uses an environment variable. Values that the script or the step has set are in its fingerprint."""
         recording, key = self._recording or self._muted, os.fsencode(name)

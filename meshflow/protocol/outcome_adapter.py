@@ -57,6 +57,7 @@ _NOTE_STARTS = {
     Topic.MISSING_VALUE: "note: None or NaN has reached a command as a word, from ",
     Topic.FOLDER: "note: tasks have used relative paths in ",
     Topic.PROJECT_FILES: "note: tasks have run only on hosts that see the project folder, because they use its files: ",
+    Topic.PROJECT_COPY: "note: hosts have another folder at the project's path: ",
     Topic.MISSED_FILE: "note: steps have not got files that the project has: ",
     Topic.SHELL_VARIABLE: "note: tasks have read variables that only the submitter's shell has: ",
     Topic.OUTDATED_CODE: "note: a schedule has run with outdated code: ",

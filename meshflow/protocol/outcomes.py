@@ -156,6 +156,7 @@ class Topic(Enum):
     MISSING_VALUE = "missing_value"
     FOLDER = "folder"
     PROJECT_FILES = "project_files"
+    PROJECT_COPY = "project_copy"
     MISSED_FILE = "missed_file"
     SHELL_VARIABLE = "shell_variable"
     OUTDATED_CODE = "outdated_code"

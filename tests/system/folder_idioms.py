@@ -58,6 +58,7 @@ USING_FILES = {
     "rglob": "return sorted(map(str, Path().rglob('*.ini')))",
     "walk": "return [sorted(files) for _, _, files in os.walk('data')]",
     "current_folder": "return os.getcwd()",
+    "folder_variable": "return os.environ['PWD']",
     "absolute_path": "return os.path.abspath('results/later.txt')",
     "ini": "settings = configparser.ConfigParser(); settings.read('settings.ini')\n"
     "return settings.getint('fit', 'gain', fallback=1)",

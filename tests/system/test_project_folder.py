@@ -21,6 +21,7 @@ pytestmark = pytest.mark.system
 
 IDIOMS = USING_FILES | WITHOUT_FILES
 MOVED = "tasks have run only on hosts that see the project folder"
+HAS_COPY = "hosts have another folder at the project's path"
 IN_NODE_FOLDER = "tasks have used relative paths"
 
 PRELUDE = """
@@ -86,7 +87,7 @@ class Project:
         return {str(path.relative_to(top)): path.read_bytes() for path in found}
 
     def start(self, *words, host="home"):
-        command = ["env", "-C", self.path, sys.executable, *words]
+        command = ["env", "-C", self.path, f"PWD={self.path}", sys.executable, *words]
         return self.hosts[host].start(*command, text=True, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
 
     def python(self, *words, host="home"):
@@ -182,6 +183,7 @@ def test_idioms_give_what_they_give_in_the_shell(reference, way):
         found = project.submit(f"way={way}", first_on_other=IDIOMS)  # Equal tasks would be remembered.
         assert {name: project.hosts_of(name) for name in WITHOUT_FILES} == {name: ["other"] for name in WITHOUT_FILES}
         assert project.said.count(MOVED) == 1
+        assert project.said.count(HAS_COPY) == (way == "outdated copy")
 
     assert found == results
     assert project.files() == files
@@ -332,6 +334,23 @@ def test_a_cached_result_does_not_hold_for_an_outdated_copy(project):
     (project.on("home") / "gain.txt").write_text("3")
     (project.marks / "first").unlink()
     assert project.submit(first_on_other=["first"]) == "3"
+
+
+def test_an_edit_of_a_file_that_a_package_reads_on_import_repeats_every_row(project):
+    source = """
+    @task(cache=True, queue="near")
+    def width(number):
+        import matplotlib
+        return matplotlib.rcParams["lines.linewidth"]
+
+    @workflow
+    def main():
+        return width.map(range(3))
+    """
+    project.create(source, {"matplotlibrc": "lines.linewidth: 7"})
+    assert project.submit() == [7] * 3
+    (project.on("home") / "matplotlibrc").write_text("lines.linewidth: 5")
+    assert project.submit() == [5] * 3
 
 
 # --- the folder of a node ---

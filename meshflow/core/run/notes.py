@@ -117,6 +117,10 @@ WORDINGS = {
         "tasks have run only on hosts that see the project folder, because they use its files: ",
         "to use all hosts, declare these files in inputs= and outputs=",
     ),
+    Topic.PROJECT_COPY: Wording(
+        "hosts have another folder at the project's path: ",
+        "compiled code and programs may use it by an absolute path; if it is a copy, remove or rename it",
+    ),
     Topic.MISSED_FILE: Wording("steps have not got files that the project has: ", "declare them in inputs="),
     Topic.SHELL_VARIABLE: Wording(
         "tasks have read variables that only the submitter's shell has: ",

@@ -1,8 +1,10 @@
 """The host of an attempt in a task process (`attempts/host.py`)."""
 
+import sys
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 from meshflow.attempts.attempt import TaskAttempt
 from meshflow.attempts.host import Body, Execution
@@ -32,6 +34,8 @@ if TYPE_CHECKING:
     from meshflow.processes.runner.project_guard import ProjectGuard
     from meshflow.processes.runner.task_caller import TaskCaller
 
+T = TypeVar("T")
+
 
 class NodeHost(RecordingHost, frozen=False, kw_only=True):
     """For the attempt that its node knows by `number`."""
@@ -43,6 +47,8 @@ class NodeHost(RecordingHost, frozen=False, kw_only=True):
     process_state: ProcessState
     passing: ResultPassing | None
     """None: no result stays in this process."""
+    settings: Mapping[str, str]
+    """As in `StartFolder`."""
     guard: "ProjectGuard | None" = None
     """None: the task does not start in a stand-in."""
 
@@ -67,6 +73,8 @@ class NodeHost(RecordingHost, frozen=False, kw_only=True):
 
     def execute(self, attempt: TaskAttempt, data: MultiTaskData, body: Body) -> Execution:
         """Call `body`, and end the recording. Raises NeedsProject before anything of such an attempt is kept."""
+        if self.settings and not attempt.task.has_files:
+            body = partial(_with_settings, body, self.settings)
         guard = self.guard
         if guard is None or guard.is_exempt:
             return RecordingHost.execute(self, attempt, data, body)
@@ -112,3 +120,13 @@ class NodeHost(RecordingHost, frozen=False, kw_only=True):
                 self.link.ask_node(EXCLUDE_WAITS if attempt.has_default_timeout else START_TIMEOUT, {})
         self.caller = TaskCaller(self.client, attempt)
         return self.caller
+
+
+def _with_settings(body: Callable[[], T], settings: Mapping[str, str]) -> T:
+    """Only the first task of a process is seen to read these files, but the later ones depend on them too."""
+    try:
+        return body()
+    finally:
+        for package, path in settings.items():
+            if package in sys.modules:
+                observer.record_read(path)

@@ -71,6 +71,11 @@ class ProjectGuard:
         sys.addaudithook(self._on_event)
         threading.Thread(target=self._poll, name="meshflow-project", daemon=True).start()
 
+    def has_copy(self) -> bool:
+        """Whether this host has files with the project's names at its path. Not every use of them is noticed."""
+        names = (name for name in self.stand_in.names if not name.startswith("."))
+        return _is_specific(self.project.path) and any(os.path.exists(f"{self.project.path}/{name}") for name in names)
+
     def begin(self) -> None:
         """An attempt is about to be loaded, and the observer records it."""
         self.stand_in.forget_lookups()

@@ -91,6 +91,10 @@ class ProcessState:
 
     def move_to(self, folder: str) -> None:
         """From now on, tasks start in this folder."""
+        if folder != self.folder:
+            self._environment[b"PWD"] = os.fsencode(folder)
+            _environment()[b"PWD"] = os.fsencode(folder)  # `os.environ` is observed.
+            posix.putenv("PWD", folder)
         self.folder = folder
         with suppress(OSError):  # The folder was removed.
             os.chdir(folder)

@@ -391,6 +391,7 @@ class TaskRunner:
         return NodeHost(
             bundle=self._bundles[job.payload],
             guard=guard,
+            settings=self._start.settings,
             run=self._workflow_id,
             dag=self._dag_name,
             store=DataStoreDocument(client.perform, self._workflow_id),

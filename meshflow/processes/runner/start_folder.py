@@ -10,6 +10,7 @@ from meshflow.dependencies import states
 from meshflow.dependencies.observer import observer
 from meshflow.errors import MeshflowError
 from meshflow.ids import workflow_of
+from meshflow.models import task_notes
 from meshflow.packing.bundles import Bundle
 from meshflow.processes.runner import task_folders
 from meshflow.processes.runner.folder_note import missing_paths
@@ -20,7 +21,8 @@ from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.protocol.directives import Start
 from meshflow.protocol.graph import WorkflowSpec
 from meshflow.protocol.jobs import SingleJob
-from meshflow.protocol.outcomes import Cause, ErrorInfo, Outcome
+from meshflow.protocol.outcomes import Cause, ErrorInfo, Note, Outcome, Topic
+from meshflow.protocol.project import READ_ON_IMPORT
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import GetBlob
 from meshflow.system.error_analysis import foreign_text
@@ -40,6 +42,8 @@ class StartFolder:
         """None: the running task is not in a stand-in."""
         self.project_path = ""
         """Empty: it is not in the project either."""
+        self.settings: dict[str, str] = {}
+        """The files of `READ_ON_IMPORT` that the project has, by package."""
         self._node_folder = state.folder
         self._state = state
         self._entered: tuple[object, ...] = ()
@@ -55,6 +59,7 @@ class StartFolder:
         self._entered = ()
         self.guard = None
         self.project_path = ""
+        self.settings = {}
         self._may_fall_back = not bundle.folder
         project = bundle.project
         folder = self._node_folder
@@ -62,6 +67,7 @@ class StartFolder:
             folders = RunFolders(project.bound_folders, task_folders.access_without_waiting(node))
             if folders.sees_all and os.access(f"{project.path}/.", os.X_OK):
                 self.project_path = project.path
+                self.settings = _settings_in(project.path)
                 folder = project.path
             elif start is not Start.ANYWHERE:
                 self.guard = None if start is Start.PROJECT else self._guard_for(job, folders, client)
@@ -94,6 +100,8 @@ class StartFolder:
         self._own_guard.stand_in.add(map(os.fsdecode, spec.project.names))  # A warm process serves several runs.
         if spec.loader:  # These names are as old as the schedule.
             self._own_guard.update_names()
+        if self._own_guard.has_copy():
+            task_notes.add(Note(Topic.PROJECT_COPY, os.uname().nodename))
         self._guarded_run = run
         return self._own_guard
 
@@ -134,6 +142,11 @@ class StartFolder:
             with observer.paused():
                 self._own_guard.stand_in.remove()
             self._own_guard = None
+
+
+def _settings_in(folder: str) -> dict[str, str]:
+    paths = {package: f"{folder}/{name}" for name, package in READ_ON_IMPORT.items()}
+    return {package: path for package, path in paths.items() if os.access(path, os.R_OK)}
 
 
 def _names_on_server(folders: RunFolders, path: str) -> list[str]:
