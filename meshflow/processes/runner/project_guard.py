@@ -48,16 +48,17 @@ class NeedsProject(BaseException):
 
 
 class ProjectGuard:
-    """For the tasks of one process. `list_project` asks the project's host for its present names, and raises
-    MeshflowError if that is impossible. Creating the object raises as `StandIn`."""
+    """For the tasks of one process. `unseen` are the project's folders that this host does not see. `list_project`
+    asks the project's host for its present names, and raises MeshflowError if that is impossible. Creating the object
+    raises as `StandIn`."""
 
-    def __init__(self, project: Project, list_project: Callable[[], Iterable[str]]) -> None:
+    def __init__(self, project: Project, unseen: Iterable[str], list_project: Callable[[], Iterable[str]]) -> None:
         self.project = project
         names = [*map(os.fsdecode, project.names)]
         self.stand_in = StandIn(os.path.basename(project.path), names, map(os.fsdecode, project.parent_names))
         self._list_project = list_project
         self._settings = {name: package for name, package in READ_ON_IMPORT.items() if name in names}
-        self._roots = tuple([f"{each.path}/" for each in project.bound_folders if _is_specific(each.path)])
+        self._roots = tuple([f"{path}/" for path in unseen if _is_specific(path)])
         self._root_bytes = os.fsencode(self.stand_in.root)
         self._found = ""
         self._listed: set[str] = set()
@@ -73,8 +74,9 @@ class ProjectGuard:
 
     def has_copy(self) -> bool:
         """Whether this host has files with the project's names at its path. Not every use of them is noticed."""
+        root = f"{self.project.path}/"
         names = (name for name in self.stand_in.names if not name.startswith("."))
-        return _is_specific(self.project.path) and any(os.path.exists(f"{self.project.path}/{name}") for name in names)
+        return root in self._roots and any(os.path.exists(root + name) for name in names)
 
     def begin(self) -> None:
         """An attempt is about to be loaded, and the observer records it."""

@@ -92,9 +92,11 @@ class StartFolder:
             spec = wire.decode(WorkflowSpec, stored) if isinstance(stored, bytes) else None
             if spec is None or spec.project is None:
                 return None
-            if self._own_guard is None or self._own_guard.project.path != spec.project.path:
+            if self._own_guard is None or self._own_guard.project.folders != spec.project.folders:
                 self.close()
-                self._own_guard = ProjectGuard(spec.project, partial(_names_on_server, folders, spec.project.path))
+                unseen = [each.path for each in folders.folders if folders.link(each.path)]
+                list_project = partial(_names_on_server, folders, spec.project.path)
+                self._own_guard = ProjectGuard(spec.project, unseen, list_project)
         except (OSError, MeshflowError):
             return None
         self._own_guard.stand_in.add(map(os.fsdecode, spec.project.names))  # A warm process serves several runs.
