@@ -4,6 +4,7 @@ import json
 import socketserver
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import chdir
 from itertools import accumulate
 
 import pytest
@@ -149,7 +150,12 @@ def stage(lab):
         server.daemon_threads, server.connection, server.position = True, threading.Lock(), 0
         threading.Thread(target=server.serve_forever, daemon=True).start()
         path = lab.write("stage.py", f"PORT = {server.server_address[1]}\n{STAGE}")
-        server.submit = lambda case, at=0, **more: lab.client().submit(path, {"case": case, "position": at}, **more)
+
+        def submit(case, at=0, **more):
+            with chdir(lab.work):
+                return lab.client().submit(path, {"case": case, "position": at}, **more)
+
+        server.submit = submit
         yield server
         server.shutdown()
 

@@ -7,6 +7,7 @@ import os
 import sys
 import time
 import traceback
+from contextlib import chdir
 from datetime import UTC, datetime
 from decimal import Decimal
 from functools import partial, reduce
@@ -141,7 +142,8 @@ def client(tmp_path_factory):
         mesh.start("worker", ("task",))
         mesh.await_ready()
         mesh.await_nodes(2)
-        yield mesh.client()
+        with chdir(mesh.work):  # Some tasks write files.
+            yield mesh.client()
     finally:
         mesh.close()
         print(mesh.logs())

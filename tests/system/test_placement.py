@@ -53,6 +53,10 @@ def submit(mesh: RealMesh, project: Path, script: str, *options: str) -> tuple[s
     return done.stdout.partition("\n")[0], done.stdout + done.stderr
 
 
+def submit_for_node_folder(mesh: RealMesh, project: Path, script: str, *options: str) -> tuple[str, str]:
+    return submit(mesh, project, script, "--node-folder", *options)
+
+
 def result(mesh: RealMesh, run: str) -> object:
     with mesh.connect() as client:
         return client.run(run).result()
@@ -60,16 +64,20 @@ def result(mesh: RealMesh, run: str) -> object:
 
 def test_equal_file_in_both_folders_is_not_noted(calm: RealMesh, project: Path) -> None:
     (project / "gain.txt").write_text("7")
-    said = submit(calm, project, SCALED, "--wait")[1]
+    said = submit_for_node_folder(calm, project, SCALED, "--wait")[1]
     assert ("flow completed" in said, NOTE in said) == (True, False)
 
 
 def test_every_view_says_once_that_tasks_have_read_in_another_folder(calm: RealMesh, project: Path) -> None:
-    run, followed = submit(calm, project, SCALED, "--follow")
+    run, followed = submit_for_node_folder(calm, project, SCALED, "--follow")
     shown = [calm.cli(*words, run) for words in (["logs"], ["logs", "-f"], ["explain"])]
-    for said in (followed, submit(calm, project, SCALED, "--wait")[1], *(each.stdout + each.stderr for each in shown)):
+    for said in (
+        followed,
+        submit_for_node_folder(calm, project, SCALED, "--wait")[1],
+        *(each.stdout + each.stderr for each in shown),
+    ):
         (line,) = [line for line in said.splitlines() if NOTE in line]
-        assert all(text in line for text in (str(calm.work), str(project), "--here"))
+        assert all(text in line for text in (str(calm.work), str(project), "inputs="))
     document = json.loads(calm.cli("status", run, "-o", "json").stdout)
     assert (document["reason"], len(document["notes"])) == (None, 1)
     assert result(calm, run) == [7, 14, 21]
@@ -88,7 +96,7 @@ def test_every_view_says_once_that_tasks_have_read_in_another_folder(calm: RealM
     ids=["write", "resolve", "chdir", "program", "command", "output"],
 )
 def test_other_uses_of_the_folder_are_noted(calm: RealMesh, project: Path, script: str) -> None:
-    assert submit(calm, project, script, "--wait")[1].count(NOTE) == 1
+    assert submit_for_node_folder(calm, project, script, "--wait")[1].count(NOTE) == 1
 
 
 @pytest.mark.parametrize(
@@ -104,7 +112,7 @@ def test_other_uses_of_the_folder_are_noted(calm: RealMesh, project: Path, scrip
     ids=["absolute", "temporary", "script", "command", "cwd", "matplotlib"],
 )
 def test_tasks_that_do_not_depend_on_the_folder_say_nothing(calm: RealMesh, project: Path, script: str) -> None:
-    said = submit(calm, project, script, "--wait")[1]
+    said = submit_for_node_folder(calm, project, script, "--wait")[1]
     assert "flow completed" in said
     assert NOTE not in said
 
@@ -128,7 +136,7 @@ def test_the_files_of_a_client_are_not_those_of_its_task(mesh: RealMesh, tmp_pat
     ids=["open", "cat", "nowhere"],
 )
 def test_the_failure_for_a_missing_file_names_the_folder(calm: RealMesh, project: Path, script: str) -> None:
-    said = submit(calm, project, script, "--wait")[1]
+    said = submit_for_node_folder(calm, project, script, "--wait")[1]
     assert f"(relative paths start at {calm.work})" in said
     assert said.count(NOTE) == 1
     said = submit(calm, project, script, "--here", "--wait")[1]
@@ -139,20 +147,22 @@ def test_the_failure_for_a_missing_file_names_the_folder(calm: RealMesh, project
     "script",
     [
         of_command("zcat only.txt", "inputs=['only.txt'], volume=Volume('data', 'PROJECT')"),
-        of_command("cat gain.txt", "inputs=['only.txt'], volume=Volume('data', 'PROJECT')"),
+        of_command("cat nowhere.txt", "inputs=['only.txt'], volume=Volume('data', 'PROJECT')"),
         of_function("breakpoint()\n    return x"),
     ],
     ids=["damaged", "undeclared", "breakpoint"],
 )
 def test_other_failures_are_not_blamed_on_the_folder(calm: RealMesh, project: Path, script: str) -> None:
-    said = submit(calm, project, "from meshflow import Volume\n" + script.replace("PROJECT", str(project)), "--wait")[1]
+    said = submit_for_node_folder(
+        calm, project, "from meshflow import Volume\n" + script.replace("PROJECT", str(project)), "--wait"
+    )[1]
     assert "flow failed" in said
     assert "relative paths" not in said
 
 
 def test_here_is_kept_by_a_retry_and_has_its_own_cached_results(calm: RealMesh, project: Path) -> None:
     script = of_function("return subprocess.getoutput('pwd')", "cache=True")
-    assert result(calm, submit(calm, project, script)[0]) == [str(calm.work)] * 3
+    assert result(calm, submit_for_node_folder(calm, project, script)[0]) == [str(calm.work)] * 3
     run, said = submit(calm, project, script, "--here", "--wait")
     assert (result(calm, run), NOTE in said) == ([str(project)] * 3, False)
     (project / "flow.py").write_text(SCALED)
@@ -173,9 +183,11 @@ def test_programs_are_warned_and_may_choose_their_folder(
     monkeypatch.chdir(project)
     (project / "flow.py").write_text(SCALED)
     with caplog.at_level(logging.WARNING):
-        run = client.submit("flow.py")
+        run = client.submit("flow.py", node_folder=True)
         assert (run.result(), run.result(), run.reason) == ([7, 14, 21], [7, 14, 21], "")
-        assert client.map_durable(Path.read_text, [Path("gain.txt")]).results() == ["7"]
+        assert client.map_durable(Path.read_text, [Path("gain.txt")], node_folder=True).results() == ["7"]
+        assert client.submit("flow.py").result() == [2, 4, 6]
+        assert client.map_durable(Path.read_text, [Path("gain.txt")]).results() == ["2"]
         assert client.submit("flow.py", here=True).result() == [2, 4, 6]
         assert client.map_durable(Path.read_text, [Path("gain.txt")], here=True).results() == ["2"]
     assert caplog.text.count(NOTE) == 2
@@ -277,5 +289,8 @@ def test_a_pool_keeps_the_tasks_of_a_project(pools: RealMesh, tmp_path: Path) ->
 
 
 def test_look_for_the_settings_of_matplotlib_causes_no_note(calm: RealMesh, project: Path) -> None:
-    assert NOTE not in submit(calm, project, of_function("return os.path.exists('matplotlibrc')"), "--wait")[1]
-    assert NOTE in submit(calm, project, of_function("return os.path.exists('settings')"), "--wait")[1]
+    assert (
+        NOTE
+        not in submit_for_node_folder(calm, project, of_function("return os.path.exists('matplotlibrc')"), "--wait")[1]
+    )
+    assert NOTE in submit_for_node_folder(calm, project, of_function("return os.path.exists('settings')"), "--wait")[1]

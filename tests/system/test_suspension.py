@@ -79,8 +79,9 @@ def approve(mesh, run, style):
     assert run.view().tasks[0].attempt == 1
 
 
-def test_only_idle_callers_suspend_and_a_default_timeout_excludes_waits(tmp_path):
+def test_only_idle_callers_suspend_and_a_default_timeout_excludes_waits(tmp_path, monkeypatch):
     with running(tmp_path, "a") as mesh:
+        monkeypatch.chdir(mesh.work)
         script = mesh.write("shop.py", SHOP.replace("TIMEOUT", "3"))
         busy = {style: mesh.submit(script, {"style": style}) for style in BUSY}
         for run in busy.values():
@@ -94,8 +95,9 @@ def test_only_idle_callers_suspend_and_a_default_timeout_excludes_waits(tmp_path
 
 
 @pytest.mark.parametrize("reaches_tasks", [False, True])
-def test_a_restart_of_the_only_node_is_no_loss(tmp_path, reaches_tasks):
+def test_a_restart_of_the_only_node_is_no_loss(tmp_path, reaches_tasks, monkeypatch):
     with running(tmp_path, "a") as mesh:
+        monkeypatch.chdir(mesh.work)
         script = mesh.write("shop.py", SHOP.replace("TIMEOUT", "None"))
         runs = {style: mesh.submit(script, {"style": style, "suspend": False}) for style in ("plain", "beside_thread")}
         for run in runs.values():

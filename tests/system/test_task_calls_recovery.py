@@ -46,8 +46,9 @@ def main():
 """
 
 
-def test_a_search_of_optuna_repeats_only_the_trials_in_flight(tmp_path):
+def test_a_search_of_optuna_repeats_only_the_trials_in_flight(tmp_path, monkeypatch):
     with running(tmp_path, "a", "b") as mesh:
+        monkeypatch.chdir(mesh.work)
         run = mesh.submit(mesh.write("search.py", SEARCH))
         eventually((mesh.work / "victim").is_symlink, "30 trials")
         mesh.kill((mesh.work / "victim").readlink().name)
@@ -171,8 +172,9 @@ def main():
 """
 
 
-def test_a_cancelled_await_times_out_again_and_the_next_wait_stays_open(tmp_path):
+def test_a_cancelled_await_times_out_again_and_the_next_wait_stays_open(tmp_path, monkeypatch):
     with running(tmp_path, "a") as mesh:
+        monkeypatch.chdir(mesh.work)
         run = mesh.submit(mesh.write("approval.py", APPROVAL))
         eventually((mesh.work / "asked on a").exists, "the first wait")
         mesh.kill("a")
