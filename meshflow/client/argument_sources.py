@@ -55,7 +55,7 @@ def _refuse_missed_overrides(submission: Submission, sources: Sequence[ArgumentS
     for index, source in enumerate(sources):
         paths = [path for path in submission.readers if _includes(path, source.path)]
         for step in [step for path in paths for step in submission.readers[path]]:
-            given = step.given_names if isinstance(step, Step) else set()
+            given = step._given_names if isinstance(step, Step) else set()
             missed = [keys for keys in _overrides(source, sources[index + 1 :]) if given.isdisjoint(keys)]
             if missed:
                 raise UsageError(

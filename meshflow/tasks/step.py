@@ -420,12 +420,12 @@ class Step(StagedStep):
         return self._executor
 
     @property
-    def given_names(self) -> set[str]:
+    def _given_names(self) -> set[str]:
         """The names of the values that it gets, as placeholders or as keyword arguments."""
         return {*(self.value_names or ()), *self._keywords}
 
     @property
-    def unsent_scripts(self) -> tuple[str, ...]:
+    def _unsent_scripts(self) -> tuple[str, ...]:
         """The scripts that its command starts, and that only its inputs can provide. An image may have others."""
         return self._started_scripts if "subprocess" in self.KINDS else ()
 
