@@ -160,4 +160,4 @@ def test_scheduled_run_has_the_settings_and_the_cached_results_of_submit(schedul
     run = scheduled(text=SETTINGS)()
     found = run.result()
     assert "own line" in [line.text for line in run.logs()]
-    assert run.session.run(node.cli("submit", str(tmp_path / "flow.py")).stdout.strip()).result() == found
+    assert run.session.run(node.cli("submit", "flow.py", cwd=tmp_path).stdout.strip()).result() == found

@@ -3,7 +3,7 @@
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import chdir, contextmanager
 
 import pytest
 
@@ -72,7 +72,8 @@ def test_tasks_have_time_to_save_when_their_job_is_cancelled_and_go_on_in_the_ne
     mesh.start("login", ("workflow", "dag"), 1, "--bind", "127.0.0.1")
     mesh.await_ready()
     (scratch := mesh.folder / "scratch").mkdir()
-    run = mesh.submit(mesh.write("saving.py", SAVING))
+    with chdir(mesh.work):
+        run = mesh.submit(mesh.write("saving.py", SAVING))
     with job(mesh, "first") as first:
         eventually(lambda: printed(run).count("began") == 2, "both tasks run")
         first.terminate()
