@@ -55,6 +55,7 @@ class AsyncSchedules(AsyncWrapper[Schedules]):
     pause = awaitable(Schedules.pause)
     remove = awaitable(Schedules.remove)
     resume = awaitable(Schedules.resume)
+    update = awaitable(Schedules.update)
     watch = copies_arguments(awaitable(Schedules.watch))
     watch_packed = copies_arguments(awaitable(Schedules.watch_packed))
 

@@ -58,7 +58,8 @@ def client() -> Iterator[Session]:
 
 def test_of_several_attempts_only_the_first_one_defines_the_run(tmp_path: Path, client: Session) -> None:
     scheduled = with_loader(pack(loaded(tmp_path)), {})
-    run, first, late = client.submit_packed(scheduled).id, pack(loaded(tmp_path)), pack(loaded(tmp_path))
+    run = client.submit_packed(scheduled, node_folder=True).id  # Then the dags are stored as they were packed.
+    first, late = pack(loaded(tmp_path)), pack(loaded(tmp_path))
     assert client.ask(GetBlob(run, "dag/stamp")) is None, "no run can use what `schedule add` has made"
     for made in (first, late):
         loader_of(scheduled)._store(client, run, made)
