@@ -40,6 +40,7 @@ FOREIGN = {
     ("processes/runner/folder_note.py", "does not exist"),
     ("processes/runner/folder_note.py", "not found"),
     ("processes/runner/folder_note.py", "shared object"),
+    ("processes/runner/project_guard.py", "shared object"),
     ("replication/admin.py", "configured timeouts"),
     ("sources/notebook.py", " line "),
     ("sources/notebook.py", "most recent call last"),

@@ -21,7 +21,7 @@ from meshflow.models.nested_arguments import ChangedDefault, ConvertedValue, fla
 from meshflow.packing.submission import Submission
 from meshflow.protocol.graph import ArgumentSource, Submitted
 from meshflow.sources.script import current_folder
-from meshflow.tasks.step import Step
+from meshflow.tasks.step import Step, given_names
 
 _Keys = tuple[str, ...]
 _Layer = tuple[ArgumentSource, Mapping[str, Any] | None]
@@ -55,7 +55,7 @@ def _refuse_missed_overrides(submission: Submission, sources: Sequence[ArgumentS
     for index, source in enumerate(sources):
         paths = [path for path in submission.readers if _includes(path, source.path)]
         for step in [step for path in paths for step in submission.readers[path]]:
-            given = step._given_names if isinstance(step, Step) else set()
+            given = given_names(step) if isinstance(step, Step) else set()
             missed = [keys for keys in _overrides(source, sources[index + 1 :]) if given.isdisjoint(keys)]
             if missed:
                 raise UsageError(

@@ -348,6 +348,7 @@ STUDY = "import optuna; optuna.create_study().optimize(lambda trial: ask(), n_tr
         ("", "signal.alarm(3600); ask(); signal.alarm(0)", "signal"),
     ],
 )
+@pytest.mark.filterwarnings("ignore:.asyncio.iscoroutinefunction:DeprecationWarning")  # Of backoff, in Python 3.14.
 def test_a_deadline_that_a_library_keeps_is_reported(story, decorator, call, words):
     story.start(POLLING.format(decorator=decorator, call=call, options=""))
     story.restart_at("ok")
