@@ -68,6 +68,11 @@ class ValueWaits:
         """All values that were sent before this time are known."""
         self._wall_offset_s = 0.0
 
+    @property
+    def holds_value(self) -> bool:
+        """Whether a wait has a value that its caller must not see yet."""
+        return bool(self._order.assigned)
+
     def hold_back(self, tasks: Sequence[int]) -> dict[int, None]:
         """Those of these ready tasks that must wait for a value."""
         shapes, waits = self._fold.tasks.shapes, self._fold.value_waits

@@ -20,7 +20,7 @@ from meshflow.core.node_settings import NodeSettings
 from meshflow.core.retry.retry import Retry
 from meshflow.core.upkeep.schedules import Calendar
 from meshflow.core.worker.bookings import Capacity
-from meshflow.ids import NodeId, RunId, new_node_id, new_run_id
+from meshflow.ids import NodeId, RunId, new_node_id, new_run_id, workflow_of
 from meshflow.protocol import wire
 from meshflow.protocol.catalog import as_schedule
 from meshflow.protocol.client_messages import NodeStatus, StoreAsk
@@ -139,6 +139,12 @@ class Cluster:
         owner = self.record(run).owner
         assert owner is not None, f"run {run} was not claimed yet"
         return owner
+
+    def runs_that_hold_values(self) -> set[RunId]:
+        """The workflow runs whose owners keep a sent value from a caller for now."""
+        dags = {run: dag for node in self.alive() for run, dag in self.nodes[node].core.owner.dags.items()}
+        waits = {run: dag.scheduler.value_waits for run, dag in dags.items()}
+        return {workflow_of(run) for run, each in waits.items() if each is not None and each.holds_value}
 
     def status(self, node: NodeId) -> NodeStatus:
         """What a node would tell a client now."""

@@ -26,7 +26,7 @@ FINAL_S = 30.0
 """The seconds within which all runs must end after the end of all faults."""
 
 HELD_VALUE_S = 60.0
-"""A run with callers may take so much longer, because its owner may hold a value (`core/owner/value_order.py`)."""
+"""A run may take so much longer if its owner holds a value for one of its callers (`core/owner/value_order.py`)."""
 
 VIEWS_S = 30.0
 """The seconds within which all views must be equal after the end of all faults."""
@@ -153,8 +153,8 @@ class Simulation:
         cluster = self.cluster
         healed_at = cluster.now
         cluster.run_until_final(FINAL_S)
-        open_runs = [run for run in cluster.accepted if not cluster.record(run).state.is_final]
-        if open_runs and all(run in self._calling_runs for run in open_runs):
+        open_runs = {run for run in cluster.accepted if not cluster.record(run).state.is_final}
+        if open_runs and open_runs <= cluster.runs_that_hold_values():
             cluster.run_until_final(HELD_VALUE_S)
         self.final_s = cluster.now - healed_at
         check_all(cluster)
