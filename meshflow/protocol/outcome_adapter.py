@@ -91,7 +91,7 @@ _NOTE_STARTS = {
     Topic.SKIPPED_CALL: "note: a retry has taken another path than the failed attempt, which had called ",
     Topic.FAILED_CLEANUP: "note: a clean-up has failed: ",
     Topic.EARLY_CLEANUP: "note: a clean-up has not waited for calls of its block: ",
-    Topic.OWN_CLEANUP: "note: a task has cleaned up in its own code, at ",
+    Topic.OWN_CLEANUP: "note: a task may have cleaned up in its own code, at ",
     Topic.BLOCKED_CLEANUP: "note: a deadlock has kept these tasks from cleaning up: ",
 }
 _ANY_NOTE_START = tuple(_NOTE_STARTS.values())

@@ -310,6 +310,7 @@ def test_calls_that_update_one_database_do_not_invalidate_each_other_in_a_retry(
 
 OWN_CLEANUP = """
 import logging
+from meshflow import wait
 
 def close(folder):
     Path(folder, "shutter").write_text("closed")
@@ -325,6 +326,34 @@ def opened(folder):
 def expose(folder):
     glitch_once(folder).result()
 
+def is_first(folder):
+    flag = Path(folder, "tried")
+    return not flag.exists() and not flag.touch()
+
+def abort(folder):
+    close(folder)
+    raise OSError
+
+def attempt(folder):
+    try:
+        expose(folder)
+        close.is_exposed = True
+    except Declined:
+        return False
+    return True
+
+def attempt_or_close(folder):
+    try:
+        expose(folder)
+    except Declined:
+        close(folder)
+        return False
+    return True
+
+def work(folder):
+    if is_first(folder):
+        time.sleep(30)
+
 @task(retries={retries})
 def root(folder, x):
     {body}
@@ -336,6 +365,22 @@ OPEN = "act(folder, 'open').result()\n    "
 @pytest.mark.parametrize(
     ("body", "is_reported"),
     [
+        (OPEN + "if is_first(folder):\n        close(folder)\n        raise OSError", True),
+        (OPEN + "is_bad = is_first(folder)\n    close(folder)\n    if is_bad: raise OSError", True),
+        (OPEN + "if is_first(folder): abort(folder)", True),
+        (OPEN + "close.position = 0\n    assert not is_first(folder)", True),
+        (OPEN + "is_exposed = attempt(folder)\n    close(folder)\n    if not is_exposed: raise OSError", True),
+        (OPEN + "is_exposed = attempt(folder)\n    close(folder)\n    x = 1 / is_exposed", True),
+        (OPEN + "if not attempt_or_close(folder): raise OSError", True),
+        (OPEN + "h = glitch_once(folder)\n    wait([h])\n    close(folder)\n    h.result()", True),
+        (OPEN + "h = glitch_once(folder)\n    wait([h])\n    close(folder)\n    return h", True),
+        (OPEN + "if is_first(folder): raise OSError\n    close(folder)", False),
+        ("close(folder)\n    " + OPEN + "if is_first(folder): raise OSError", False),
+        (OPEN + "[].append(1)\n    print(1)\n    time.sleep(0)\n    if is_first(folder): raise OSError", False),
+        (OPEN + "close(folder)\n    x = 1 / (not is_first(folder))", False),
+        (OPEN + "if not attempt(folder): raise OSError", False),
+        (OPEN + "for h in [act(folder, 'a'), glitch_once(folder)]: close(h.result() and folder or folder)", False),
+        (OPEN + "expose(folder)\n    close(folder)", False),
         (OPEN + "try: expose(folder)\n    finally: close(folder)", True),
         (OPEN + "try: expose(folder)\n    finally: close.position = 0", True),
         (OPEN + "try: expose(folder)\n    except Declined:\n        close(folder)\n        raise", True),
@@ -355,7 +400,7 @@ OPEN = "act(folder, 'open').result()\n    "
 def test_a_cleanup_without_a_call_is_reported(story, retries, body, is_reported):
     story.start(OWN_CLEANUP.format(retries=retries, body=body))
     assert story.finish() is (State.COMPLETED if retries else State.FAILED)
-    assert ("has cleaned up in its own code" in story.warnings) == is_reported
+    assert ("may have cleaned up in its own code" in story.warnings) == is_reported
     assert story.effects.count("open") <= 1
     if not retries:
         assert any("in its own code" in doubt for doubt in story.run.plan_retry().doubts) == is_reported
@@ -366,7 +411,24 @@ def test_a_cleanup_without_a_call_is_reported_after_a_cancellation(story):
     story.reach("never")
     story.run.cancel()
     assert story.finish() is State.CANCELLED
-    assert "has cleaned up in its own code" in story.warnings
+    assert "may have cleaned up in its own code" in story.warnings
+
+
+@pytest.mark.parametrize(
+    ("body", "is_reported"),
+    [
+        (OPEN + "try: work(folder)\n    finally: act(folder, 'shut').result(); close(folder)", False),
+        (OPEN + "try: work(folder)\n    finally: close(folder); act(folder, 'shut').result()", True),
+        ("with locked(folder): work(folder)", False),
+    ],
+)
+def test_a_stopped_node_reports_only_the_cleanup_before_the_refused_call(story, body, is_reported):
+    story.start(OWN_CLEANUP.format(retries=0, body=body))
+    story.mesh.work_until((story.ledger.folder / "tried").exists)
+    story.mesh.terminate(story.worker)
+    story.mesh.start("task")
+    assert story.finish() is State.COMPLETED
+    assert ("in its own code" in story.warnings) == is_reported
 
 
 def test_a_retry_repeats_a_cancelled_call_that_no_call_has_overtaken_as_plain_python_does(story):

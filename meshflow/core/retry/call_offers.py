@@ -109,7 +109,7 @@ class CallOffers:
         for name in self._archive.unfinished_cleanups():
             yield f"The clean-up of {name} has not finished; check what it has left undone."
         for place in self._archive.own_cleanups:
-            yield f"A task has cleaned up in its own code, at {place}; use --again for calls that this has undone."
+            yield f"A task may have cleaned up in its own code, at {place}; use --again for calls that this has undone."
         for task in self._archive.tasks.values():
             if _is_given_up(task) and self._is_open(task.path) and not self._has_changed_root(task.path):
                 yield f"A call of {task.defined_as} stays cancelled; to repeat it, add --again {task.defined_as}."

@@ -83,7 +83,7 @@ WORDINGS = {
         "read their .result() in the `try` or `with` block, or if they do not need it, start them outside",
     ),
     Topic.OWN_CLEANUP: Wording(
-        "a task has cleaned up in its own code, at ",
+        "a task may have cleaned up in its own code, at ",
         "a retry keeps its finished calls, so if the clean-up undoes one of them, move it into a called task",
     ),
     Topic.BLOCKED_CLEANUP: Wording("a deadlock has kept these tasks from cleaning up: ", "do their work by hand"),

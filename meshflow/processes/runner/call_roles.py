@@ -1,7 +1,7 @@
 """Finds out whether a call cleans up, from the byte code on the stack. The source may be missing or edited."""
 
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from functools import lru_cache
 from inspect import CO_COROUTINE
 from types import CodeType, FrameType
@@ -39,6 +39,30 @@ class Role(NamedTuple):
     def as_cleanup(self) -> "Role":
         """The role if the call is known to clean up."""
         return self._replace(is_cleanup=True, may_undo=True)
+
+
+class Position(NamedTuple):
+    """An instruction."""
+
+    code: CodeType
+    offset: int
+
+
+class Checkpoint(NamedTuple):
+    """Where a task has last made a call, or first seen that one has failed."""
+
+    stack: Sequence[Position] = ()
+    """From the innermost frame."""
+    is_failure: bool = False
+    is_raised: bool = False
+    """Whether the failure was raised there."""
+
+    @classmethod
+    def here(cls, *, is_failure: bool = False, is_raised: bool = False) -> "Checkpoint":
+        """For the current thread."""
+        return cls(
+            [Position(each.f_code, each.f_lasti) for each in user_frames(sys._getframe())], is_failure, is_raised
+        )
 
 
 def role_of_call(task_code: CodeType | None, *, has_seen_failure: bool) -> Role:

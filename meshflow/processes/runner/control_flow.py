@@ -127,6 +127,28 @@ class ControlFlow:
             reached |= new
             worklist += new
 
+    def returns(self) -> list[int]:
+        """The instructions that leave the function normally."""
+        return [index for index, step in enumerate(self.steps) if step.opname in _RETURNS]
+
+    def between(self, starts: list[int], goals: list[int], *, avoiding: int | None = None) -> list[int]:
+        """The instructions on the paths without exceptions from a start to a goal, except the goals."""
+        predecessors: dict[int, list[int]] = {start: [] for start in starts}
+        worklist = [*starts]
+        for index in worklist:
+            is_end = index in goals or index == avoiding
+            for later in () if is_end else self._successors(index, follows_exceptions=False):
+                if later not in predecessors:
+                    worklist.append(later)
+                predecessors.setdefault(later, []).append(index)
+        found: set[int] = set()
+        worklist = [goal for goal in goals if goal != avoiding]
+        for index in worklist:
+            new = {*predecessors.get(index, ())} - found
+            found |= new
+            worklist += new
+        return sorted(found)
+
     def _repeats_while(self, step: dis.Instruction) -> bool:
         if "JUMP_BACKWARD" not in step.opname or step.opname in _AWAITS:
             return False

@@ -31,7 +31,7 @@ from meshflow.processes.runner import inherited_roles
 from meshflow.processes.runner.call_describer import CallDescriber
 from meshflow.processes.runner.call_errors import error_of
 from meshflow.processes.runner.call_requests import CallRequests, Identity
-from meshflow.processes.runner.call_roles import Role, is_last_call_of, role_of_call
+from meshflow.processes.runner.call_roles import Checkpoint, Role, is_last_call_of, role_of_call
 from meshflow.processes.runner.call_settings import CallSettings
 from meshflow.processes.runner.caller_termination import is_in_call_code
 from meshflow.processes.runner.elapsed_time import condition_on_elapsed_time
@@ -107,6 +107,7 @@ class TaskCaller:
         """The keys of all calls but waits."""
         self._has_undone = False
         """Whether a call may have undone others."""
+        self._checkpoint = Checkpoint()
         self._awaited: dict[object, AwaitedCalls] = {}
         self._awaited_keys: set[str] = set()
         self._forwarded = ""
@@ -226,6 +227,8 @@ class TaskCaller:
         arguments = (target, *given[: len(rest)])[: len(arguments)]
         call = wire_call(entry, arguments, dict(zip(keywords, given[len(rest) :], strict=True)), self._scope)
         role = self._role_of(call)
+        if not call.is_wait:
+            self._checkpoint = Checkpoint.here()
         is_failing = role.is_failing and not call.arguments and not self._owner.is_stopped  # A stop lets tasks finish.
         if role.is_cleanup and (is_failing or self._owner.is_ending):
             self._cancel_open_calls()
@@ -366,8 +369,13 @@ class TaskCaller:
         end = self._ends.first(keys)
         self._unseen_answers.discard(end.key)
         if end.failure is not None:
-            self._describer.seen_failures[end.key] = None
+            self._note_failure(end.key, is_raised=False)
         return end.key
+
+    def _note_failure(self, key: str, *, is_raised: bool) -> None:
+        if key not in self._describer.seen_failures:
+            self._describer.seen_failures[key] = None
+            self._checkpoint = Checkpoint.here(is_failure=True, is_raised=is_raised)
 
     async def ended(self, key: str) -> None:
         """Completes in the running event loop when the call has ended. Cancelling its last await cancels the call."""
@@ -410,7 +418,7 @@ class TaskCaller:
         results = [self._load(value, end.name) for value in values]
         return results if end.is_map else next(iter(results), None)
 
-    def _mark_read(self, key: str) -> CallEnd:
+    def _mark_read(self, key: str, *, raises: bool = False) -> CallEnd:
         end = self._ends.first([key])
         if self._replay is not None:
             with self._lock, _unobserved():
@@ -419,11 +427,11 @@ class TaskCaller:
         self._unused_waits.pop(key, None)
         if end.failure is not None:
             self._handled.add(end.failure.task)
-            self._describer.seen_failures[key] = None
+            self._note_failure(key, is_raised=raises)
         return end
 
     def _completed(self, key: str) -> CallEnd:
-        end = self._mark_read(key)
+        end = self._mark_read(key, raises=True)
         self._unseen_answers.discard(key)
         if end.failure is not None:
             raise self._error_of(end.failure)
@@ -488,7 +496,7 @@ class TaskCaller:
         with _unobserved():
             from meshflow.processes.runner.own_cleanup import own_cleanup  # Few callers fail.
 
-            place = own_cleanup(error, has_entered_by_call=self._guarded.has_entered_by_call)
+            place = own_cleanup(error, self._checkpoint, has_entered_by_call=self._guarded.has_entered_by_call)
         if place:
             self._owner.warn(Note(Topic.OWN_CLEANUP, place, place))
 
