@@ -29,7 +29,18 @@ _WRAPPERS = ("exec", "env", "nice", "time", "timeout", "nohup", "xargs", "then",
 """After one of these words and its options, the name of a program follows."""
 _NON_READING = ("cd", "mkdir", "rm", "rmdir", "echo", "printf", "pushd")
 """The content of what these commands name makes no difference."""
-_IMPLIED = {"make": ("Makefile", "makefile", "GNUmakefile"), "snakemake": ("Snakefile",)}
+_IMPLIED = {
+    "make": ("Makefile", "makefile", "GNUmakefile"),
+    "snakemake": ("Snakefile",),
+    **dict.fromkeys(("R", "Rscript"), (".Rprofile", ".Renviron")),
+    "uv": ("pyproject.toml", "uv.lock"),
+}
+"""The files that programs read from the working directory."""
+_OF_PACKAGES = {
+    **dict.fromkeys(("dotenv", "decouple", "environs", "pydantic_settings"), ".env"),
+    **dict.fromkeys(("matplotlib", "pylab", "seaborn"), "matplotlibrc"),
+}
+"""The same for packages."""
 _OUTPUT_OPTION = re.compile(r"-o|--?(?:out|dest|log)[\w-]*|of")
 
 _PROGRAM = re.compile(r"\w[\w.+-]*")
@@ -397,6 +408,8 @@ class _Reader:
     def _add_module(self, name: str) -> None:
         """A module that is in no known folder may be one of the run, as after `pip install -e`."""
         top = name.partition(".")[0]
+        if top in _OF_PACKAGES:
+            self._add_path(_OF_PACKAGES[top])
         if self._add_module_in([*self._roots], name) or top in sys.stdlib_module_names or top == "meshflow":
             return
         if not self._add_module_in(CodeVersion.active().roots, name) and self._python:

@@ -29,6 +29,13 @@ _PLAIN_PROGRAMS = frozenset(
 
 _PYTHON = re.compile(r"python[\d.]*")
 _COMPUTED = re.compile(rf"{UNKNOWN}|\$_")
+_TEMPLATE_FIELD = re.compile(r"%[\d.]*[sdif]|(?<!\$)\{\w*(?::[\w.]*)?\}")
+_ENDING = re.compile(r"\*((?:[._-][\w-]+)*\.[A-Za-z]\w*)")
+_INNER_CALL = re.compile(r"(?<![\w.])([\w.]+)\(([^()\n]{0,250})\)")
+_JOINING_CALLS = {"paste0": "", "str_c": "", "string": "", "file.path": "/", "here": "/", "joinpath": "/"}
+_MAX_NESTING = 4
+_MAX_DEPTH = 4
+"""A search of the whole project looks into so many levels of folders."""
 _WILDCARDS = re.compile(r"(?:[*?]|\[[^\]/]+\])+")
 _PATH = re.compile(r"[\w.*@+][^\n\0\"'`$;&|<>={}\\]{0,250}")
 _COMPUTED_FILE = re.compile(r"\w[\w.*+-]*\.[A-Za-z]\w*")
@@ -47,6 +54,8 @@ class Mentions:
     """What the code searches or lists."""
     guesses: set[str] = field(default_factory=set)
     """Patterns for names that the code computes, and words that may be folders."""
+    endings: set[str] = field(default_factory=set)
+    """What it appends to computed names, as it does for the sidecar of an input."""
     written: set[str] = field(default_factory=set)
     words: set[str] = field(default_factory=set)
     """The names of programs and packages, among other words."""
@@ -62,6 +71,7 @@ class Mentions:
         self.names |= other.names
         self.patterns |= other.patterns
         self.guesses |= other.guesses
+        self.endings |= other.endings
         self.written |= other.written
         self.words |= other.words
         self.inline_python |= other.inline_python
@@ -69,6 +79,7 @@ class Mentions:
 
     def add_path(self, text: str) -> None:
         """Add a text that may be a path or a pattern, and may have `UNKNOWN` parts."""
+        text = _TEMPLATE_FIELD.sub(UNKNOWN, text)
         if "*" in text and not _COMPUTED.search(text):
             if "/" in text or "." in text:
                 self.add_pattern(text)
@@ -77,11 +88,16 @@ class Mentions:
                 self.names.add(path)
             elif "/" in path.partition("*")[0] or _COMPUTED_FILE.fullmatch(path):
                 self.guesses.add(_WILDCARDS.sub("*", path))
+            elif ending := _ENDING.fullmatch(path):
+                self.endings.add(ending[1])
 
     def add_pattern(self, text: str) -> None:
         """Add a pattern of `glob`. The result may match more files."""
-        start, is_recursive, _ = text.partition("**")
-        if is_recursive:
+        start, is_recursive, rest = text.partition("**")
+        if is_recursive and posixpath.normpath(start) == "." and "." in rest and "**" not in rest:
+            for depth in range(_MAX_DEPTH):
+                self.add_pattern("*/" * depth + rest.lstrip("/"))
+        elif is_recursive:
             self.add_listing(posixpath.dirname(start))
         elif _COMPUTED.search(text):
             self.add_path(_WILDCARDS.sub(UNKNOWN, text))
@@ -102,6 +118,8 @@ class Mentions:
         text = _COMMENT.sub("", text)
         self.words.update(WORD.findall(text))
         for path in [*(double or single for double, single in _QUOTED.findall(text)), *_joined_paths(text)]:
+            self.add_path(path)
+        for path in _concatenations(text):
             self.add_path(path)
         for listing in _LISTING.finditer(text):
             if listing[1] is not None or text.startswith((")", "pattern"), listing.end()):
@@ -203,6 +221,22 @@ class CommandMentions:
 
     def _add_written(self, word: str) -> None:
         self.found.written.update(_normalized(posixpath.join(folder, word)) for folder in self._folders)
+
+
+def _concatenations(text: str) -> list[str]:
+    """The values of calls such as `file.path("data", paste0(name, ".csv"))`, with `UNKNOWN` parts."""
+    found: list[str] = []
+
+    def evaluate(call: re.Match[str]) -> str:
+        if call[1] not in _JOINING_CALLS:
+            return "value"
+        literals = [_QUOTED.fullmatch(argument.strip()) for argument in call[2].split(",")]
+        found.append(_JOINING_CALLS[call[1]].join(each[0][1:-1] if each else UNKNOWN for each in literals))
+        return f'"{found[-1]}"'
+
+    for _ in range(_MAX_NESTING):
+        text = _INNER_CALL.sub(evaluate, text)
+    return found
 
 
 def _normalized(text: str) -> str:

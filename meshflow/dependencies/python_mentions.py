@@ -20,6 +20,7 @@ from meshflow.interpreter.loaded_modules import is_installed
 
 _JOINING = ("join", "joinpath", "Path", "PurePath")
 _UNCHANGED = ("str", "resolve", "absolute", "abspath", "realpath", "normpath", "fspath")
+_RENAMING = ("with_name", "with_suffix", "replace")
 _LISTING = ("listdir", "scandir", "walk", "iterdir")
 _STARTING = ("system", "popen", "run", "call", "check_call", "check_output", "getoutput", "Popen")
 _WRITING = ("write_text", "write_bytes", "to_csv", "savefig")
@@ -183,6 +184,8 @@ class _PythonReader(ast.NodeVisitor):
         parts: list[ast.expr] = [*call.args]
         if isinstance(call.func, ast.Attribute) and name in ("joinpath", "resolve", "absolute"):
             parts.insert(0, call.func.value)
+        if isinstance(call.func, ast.Attribute) and name in _RENAMING and parts:
+            return _renamed(self._value(call.func.value), name, [*map(self._value, parts)])
         if name in ("cwd", "getcwd"):
             return "."
         if name in _JOINING:
@@ -197,6 +200,17 @@ def _name_of(call: ast.Call) -> str:
         case ast.Attribute(attr=name) | ast.Name(id=name):
             return name
     return ""
+
+
+def _renamed(path: str, method: str, arguments: list[str]) -> str:
+    if method == "with_name":
+        return posixpath.join(_parent(path), arguments[0])
+    if method == "with_suffix":
+        return posixpath.splitext(path)[0] + arguments[0]
+    if len(arguments) != 2:  # It moves a file.
+        return UNKNOWN
+    old, new = arguments
+    return path.replace(old, new) if old in path else UNKNOWN + new
 
 
 def _parent(path: str, levels: int = 1) -> str:

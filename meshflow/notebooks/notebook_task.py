@@ -31,6 +31,7 @@ from meshflow.pickling import pickler
 from meshflow.protocol.outcomes import Note, Topic
 from meshflow.sources import importer
 from meshflow.sources.project import key_in
+from meshflow.sources.script import current_folder
 from meshflow.system.node_paths import text_for_nodes
 from meshflow.system.output_stream import RecordedOutput
 from meshflow.system.process_group import StopSignal
@@ -170,6 +171,11 @@ class NotebookTask(Step):
         key = key_in(project, os.path.normpath(Path(project, self._workspace or "", self._notebook)))
         if key in keys:
             self._submitted_notebook, self._submitted_cells = key, _code_cells(Path(folder, key))
+
+    @property
+    def _may_start_in_subfolder(self) -> bool:
+        is_in_project = bool(self._submitted_notebook) and self._submitted_scripts().project == current_folder()
+        return is_in_project and self._workspace is None
 
     def _located_mentions(self, mentions: "Mentions", values: Mapping[str, object]) -> "Mentions":
         from meshflow.notebooks import start_folder  # Task processes do not need it.

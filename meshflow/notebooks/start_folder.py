@@ -1,6 +1,7 @@
 """Jupyter starts a kernel in the folder of its notebook, and a step starts at the top of its working directory. A
 notebook whose paths are written for Jupyter, such as `../data/x.csv`, starts in its own folder."""
 
+import glob
 import os
 import posixpath
 from collections.abc import Iterable, Sequence
@@ -17,8 +18,13 @@ def is_written_for(folder: str, mentions: Mentions, declared: Sequence[str], pro
     patterns = [*map(Pattern, declared)]
 
     def leads_to_file(path: str) -> bool:
-        is_data = not path.endswith(SUFFIXES) and not is_outside(path) and os.path.isfile(f"{project}/{path}")
+        is_data = not path.endswith(SUFFIXES) and not is_outside(path) and has_file(path)
         return is_data or is_declared(path)
+
+    def has_file(path: str) -> bool:
+        is_pattern = "*" in path and "/" in path
+        found = glob.iglob(path, root_dir=project) if is_pattern else [path]
+        return any(os.path.isfile(f"{project}/{each}") for each in found)
 
     def is_declared(path: str) -> bool:
         return any(each.covers(path) or Pattern(path).covers(each.text) for each in patterns if any(each.literals))

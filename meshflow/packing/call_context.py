@@ -38,6 +38,12 @@ def call_context_of(encoded: bytes) -> CallContext:
     return msgspec.msgpack.decode(encoded, type=CallContext) if encoded else CallContext()
 
 
+def callers_with_callees(dags: Sequence[Dag], project: str) -> list[tuple[list[BaseTask], list[BaseTask]]]:
+    """As `tasks/callees.py` finds them."""
+    callers: list[Any] = [task for dag in dags for task in dag.tasks if task._may_call]
+    return callers[0]._find_callees(callers, project) if callers else []
+
+
 def prepare_calls(
     workflow: "Workflow", dags: Sequence[Dag], declared: Environments
 ) -> tuple[list[BaseTask], CallContext]:
@@ -49,9 +55,8 @@ def prepare_calls(
     from meshflow.sources import program  # Task processes do not need these.
     from meshflow.sources.project import project_folder
 
-    callers: list[Any] = [task for dag in dags for task in dag.tasks if task._may_call]
-    project = project_folder(next(iter(workflow.functions), None)) if callers else ""
-    groups = callers[0]._find_callees(callers, project) if callers else []
+    project = project_folder(next(iter(workflow.functions), None))
+    groups = callers_with_callees(dags, project)
     if not (callees := [callee for _, own in groups for callee in own]):
         return [], CallContext(environment=declared.of_run)
     setting_of = declared.settings_of(callees, program.folder_of(str(workflow.script.path) if workflow.script else ""))

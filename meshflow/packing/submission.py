@@ -31,7 +31,7 @@ from meshflow.models.task_series import find_series
 from meshflow.models.workflow import Workflow, require_arguments, resolve_arguments
 from meshflow.packing import environments
 from meshflow.packing.bundles import FOLDER, pack_tasks
-from meshflow.packing.call_context import CallContext, prepare_calls
+from meshflow.packing.call_context import CallContext, callers_with_callees, prepare_calls
 from meshflow.packing.environments import Environments, Setting
 from meshflow.packing.folder_uses import FolderUse, folder_uses
 from meshflow.packing.relative_paths import rebase_arguments, relative_path_arguments, working_in
@@ -43,7 +43,7 @@ from meshflow.protocol.structs import replace
 from meshflow.rare_collection import rarely_collected
 from meshflow.sources import profiling, program
 from meshflow.sources.importer import Origin
-from meshflow.sources.project import rooted_at
+from meshflow.sources.project import project_folder, rooted_at
 from meshflow.sources.script import current_folder
 from meshflow.sources.snapshot import Snapshot
 from meshflow.sources.state import settings
@@ -217,8 +217,12 @@ def _with_defaults_of(program: CodeSource, code: CodeSource) -> CodeSource:
 def _make_dags(workflow: Workflow, given: Mapping[str, Any], stack: ExitStack) -> dict[str, Dag]:
     """If the project folder turns out to be above the script, it stays so until the stack is closed."""
     dags = workflow.make_dags(given)
-    step = _first_step([*dags.values()])
-    root = "" if step is None else step._root_above(workflow, [*dags.values()], workflow.parameters.document(given))
+    searched = [*dags.values()]
+    folder = project_folder(next(iter(workflow.functions), None))
+    if folder != current_folder() and (groups := callers_with_callees(searched, folder)):
+        searched.append(Dag("callees", schema=dict.fromkeys(callee for _, own in groups for callee in own)))
+    step = _first_step(searched)
+    root = "" if step is None else step._root_above(workflow, searched, workflow.parameters.document(given))
     if not root:
         return dags
     stack.enter_context(rooted_at(root))

@@ -16,11 +16,11 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from meshflow.dependencies import python_mentions
 from meshflow.dependencies.mentions import EVERYTHING, CommandMentions, Mentions
-from meshflow.dependencies.named_files import read_text
+from meshflow.dependencies.named_files import WORD, read_text
 from meshflow.dependencies.scripts import _MAGIC, SUFFIXES, ScriptReader
 from meshflow.tasks import settings_files
 from meshflow.volumes.keys import ALL, RESERVED, is_outside, is_tree
-from meshflow.volumes.patterns import Pattern
+from meshflow.volumes.patterns import Pattern, escape
 from meshflow.volumes.places import folder_of
 
 if TYPE_CHECKING:
@@ -28,6 +28,10 @@ if TYPE_CHECKING:
 
 _MAX_ABSENT = 40
 """Each attempt looks for so many files that do not exist at the submission."""
+_MAX_ENDINGS = 8
+_MAX_LISTED = 200
+
+_CONFIGURATIONS = (".json", ".yaml", ".yml", ".toml", ".ini", ".cfg", ".conf")
 
 _is_file_name = re.compile(r"(?:[\w.@+-]+/)*[\w.@+-]*\.[A-Za-z]\w{0,11}").fullmatch
 
@@ -53,6 +57,7 @@ class InputSelector:
         self._copy_of = copy_of
         self._of_function: dict[int, Mentions] = {}
         self._of_script = cache(_of_script)
+        self._listed_in = cache(_listed_in)
         self._hidden_files = cache(settings_files.other_hidden_files)
         self._real = cache(os.path.realpath)
         self._is_file = cache(os.path.isfile)
@@ -69,6 +74,9 @@ class InputSelector:
     def select_all(self, steps: Sequence["Step"], arguments: Mapping[str, object], outputs: Iterable[str] = ()) -> None:
         """Call this once, when the steps have their scripts. `outputs` are patterns for the files of further steps."""
         uses = [self._use_of(step, arguments) for step in steps if step.has_files and step._job_role != "builtin"]
+        for step in steps:
+            if not step.has_files and step._may_start_in_subfolder:
+                self._use_of(step, arguments)
         self._inputs = {text for use in uses for text in use.inputs}
         written = {*outputs, *(text for use in uses for text in use.outputs)}
         self._outputs = {text: Pattern(text) for text in sorted(written)}
@@ -136,7 +144,8 @@ class InputSelector:
             self.readers.setdefault(path, []).append(step)
 
         declared = (use.inputs | use.outputs) - {ALL}
-        names = {*filter(_is_key, mentions.names - mentions.written - declared)}
+        configured = self._configured_files(top, mentions.names | use.inputs)
+        names = {*filter(_is_key, (mentions.names | configured) - mentions.written - declared)}
         names = {name for name in names if not self._is_environment(f"{top}/{name.partition('/')[0]}")}
         settings = settings_files.settings_of(mentions) - declared
         present = {name for name in names | settings if self._is_file(f"{top}/{name}")}
@@ -154,22 +163,30 @@ class InputSelector:
         asked = [*(present - settings), *absent[:_MAX_ABSENT]]
         guesses = self._guesses(mentions, top, declared)
         hidden = self._hidden_files(top) - declared if mentions.uses_tools else set()
-        if not (asked or settings or hidden or guesses or patterns - {EVERYTHING}):
+        endings = sorted(mentions.endings)[:_MAX_ENDINGS] if use.inputs else []
+        if not (asked or settings or hidden or guesses or endings or patterns - {EVERYTHING}):
             step._take_wanted(unavailable=sorted(elsewhere))
             return
         unusable = settings_files.unusable(top, settings)
         wanted = (*asked, *settings, *hidden, *guesses, *(patterns - {EVERYTHING}))
+        sidecar_outputs = {text for text in self._outputs if endings and text.endswith((*endings, "/", "}"))}
         step._take_wanted(
             settings=sorted((settings | hidden) - unusable),
             names=sorted(asked),
             patterns=sorted(patterns),
             required=sorted(required & patterns),
             guesses=sorted(guesses),
-            outputs=sorted({output for text in wanted for output in self._outputs_for(text)}),
+            outputs=sorted({output for text in wanted for output in self._outputs_for(text)} | sidecar_outputs),
             unavailable=sorted(unusable | elsewhere),
+            endings=endings,
         )
         if unwatched := hidden | {name for name in present - settings if not _is_file_name(name)}:
             step._project_files = tuple(sorted(unwatched))
+
+    def _configured_files(self, top: str, names: set[str]) -> set[str]:
+        """The files that the configuration files among these names list, unless a step declares them."""
+        listed = {key for name in names if name.endswith(_CONFIGURATIONS) for key in self._listed_in(top, name)}
+        return {key for key in listed if not self._is_declared(escape(key))}
 
     def _guesses(self, mentions: Mentions, top: str, declared: set[str]) -> set[str]:
         """Those that are in a folder of the project, and mean no file of the step."""
@@ -181,6 +198,12 @@ class InputSelector:
 
 def _is_key(path: str) -> bool:
     return not is_outside(path) and path.partition("/")[0] != RESERVED
+
+
+def _listed_in(top: str, name: str) -> set[str]:
+    words = dict.fromkeys(map(posixpath.normpath, WORD.findall(read_text(f"{top}/{name}"))))
+    keys = [word for word in words if _is_file_name(word) and _is_key(word)]
+    return {key for key in keys[:_MAX_LISTED] if os.path.isfile(f"{top}/{key}")}
 
 
 def _is_environment(folder: str) -> bool:

@@ -1,19 +1,24 @@
 """Chooses between the folder of a workflow script and the current folder above it, as in `run workflow/flow.py`.
 
-Invariant: the script's folder stays the project folder if it has any input, so no working workflow is moved.
+Invariant: the script's folder stays the project folder if it has any input or folder of an output, so no working
+workflow is moved.
 """
 
 import glob
+import logging
 import os
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING
 
+from meshflow.dependencies import python_mentions
+from meshflow.dependencies.mentions import CommandMentions
 from meshflow.dependencies.named_files import WORD, read_text
 from meshflow.dependencies.scripts import SUFFIXES
+from meshflow.models.task import BaseTask
 from meshflow.sources.project import key_in
 from meshflow.sources.script import current_folder
 from meshflow.volumes import run_folders
-from meshflow.volumes.keys import ALL
+from meshflow.volumes.keys import ALL, is_outside
 from meshflow.volumes.patterns import Pattern
 from meshflow.volumes.places import folder_of
 
@@ -21,11 +26,14 @@ if TYPE_CHECKING:
     from meshflow.tasks.step import Step
 
 _MAX_SHEET_WORDS = 200
+_FIX = "start the workflow in its own folder, or give it a volume"
+
+_log = logging.getLogger(__name__)
 
 
 def root_above(folder: str, steps: Sequence["Step"], arguments: Mapping[str, object]) -> str:
     """The folder above the script's `folder` that has the inputs of the steps; empty: the script's folder stays."""
-    own = [step for step in steps if step.volume is None or (step.volume.name, step.volume.url) == ("project", folder)]
+    own = _on_default_volume(folder, steps)
     current = current_folder()
     if run_folders.active is not None and run_folders.active.folders:  # A schedule is being loaded.
         bound = [each.path for each in run_folders.active.folders]
@@ -37,10 +45,51 @@ def root_above(folder: str, steps: Sequence["Step"], arguments: Mapping[str, obj
         current = above or current
     if current == "/" or not key_in(current, folder):
         return ""
-    patterns = [*_source_patterns(own, steps, arguments)]
-    if any(_has_match(folder, each) for each in patterns):
-        return ""
-    return current if any(_has_match(current, each) for each in patterns) else ""
+    for find_patterns in (_source_patterns, _other_patterns):
+        patterns = {*find_patterns(own, steps, arguments)}
+        if any(_has_match(folder, each) for each in patterns):
+            return ""
+        if any(_has_match(current, each) for each in patterns):
+            return current
+    return ""
+
+
+def warn_of_two_folders(folder: str, steps: Sequence["Step"], tasks: Sequence[BaseTask]) -> None:
+    """Warn if a task, which starts in the current folder, names a file that a step has in the script's `folder`."""
+    current = current_folder()
+    if current == folder or run_folders.active is not None:
+        return
+    texts = {name.text for step in _on_default_volume(folder, steps) for name in (*step._inputs, *step._outputs)}
+    declared = [each for each in map(Pattern, texts - {ALL}) if any(each.literals)]
+    plain = [vars(task).get("_function") for task in tasks if not getattr(task, "has_files", False)]
+    for function in {id(each): each for each in plain if each is not None and declared}.values():
+        found = python_mentions.of_function(function)
+        for path in sorted(found.names | found.patterns | found.guesses):
+            if any(each.covers(path) or Pattern(path).covers(each.text) for each in declared):
+                _log.warning(
+                    "%r means a file in %s for steps, and in %s for other tasks; %s", path, folder, current, _FIX
+                )
+                return
+
+
+def _on_default_volume(folder: str, steps: Sequence["Step"]) -> list["Step"]:
+    return [step for step in steps if step.volume is None or (step.volume.name, step.volume.url) == ("project", folder)]
+
+
+def _other_patterns(own: Sequence["Step"], steps: Sequence["Step"], arguments: Mapping[str, object]) -> Iterator[str]:
+    """Weaker signs of the project folder: sheets, the files that commands name, and the folders of declared files."""
+    own = [step for step in own if step.has_files]
+    for step in steps if own else ():
+        sheets = step.declared_inputs if step._job_role == "builtin" else ()
+        yield from (glob.escape(sheet) for sheet in sheets if not is_outside(sheet))
+    for step in own:
+        values = step._known_values(arguments)
+        named = CommandMentions().read(step._foreseen_commands(values)).names
+        yield from (glob.escape(name) for name in named if not is_outside(name) and "." in name)
+        for text in [text for name in (*step._inputs, *step._outputs) for text in name.patterns(values)]:
+            top = Pattern(text.partition("/")[0])
+            if any(top.literals) and top.text not in (".", "..", "~"):
+                yield "*".join(map(glob.escape, top.literals))
 
 
 def _source_patterns(own: Sequence["Step"], steps: Sequence["Step"], arguments: Mapping[str, object]) -> Iterator[str]:

@@ -57,6 +57,11 @@ class StagedStep(CallableStep):
     _started_scripts: tuple[str, ...] = ()
     """The scripts that its command starts, and that were not submitted."""
 
+    @property
+    def _may_start_in_subfolder(self) -> bool:
+        """Whether `_located_mentions` decides where it starts, even if it has no files."""
+        return False
+
     def _take_wanted(self, **fields: Sequence[str]) -> None:
         """Called at the submission, with fields of `Wanted`."""
         vars(self).pop("_wanted", None)

@@ -325,10 +325,15 @@ class Step(StagedStep):
     @staticmethod
     def _root_above(workflow: "Workflow", dags: Sequence[Dag], arguments: Mapping[str, object]) -> str:
         from meshflow.sources.project import project_folder  # Task processes do not need these.
-        from meshflow.tasks.project_root import root_above
+        from meshflow.tasks.project_root import root_above, warn_of_two_folders
 
-        steps = [task for dag in dags for task in dag.tasks if isinstance(task, Step)]
-        return root_above(project_folder(next(iter(workflow.functions), None)), steps, arguments)
+        tasks = [task for dag in dags for task in dag.tasks]
+        steps = [task for task in tasks if isinstance(task, Step)]
+        folder = project_folder(next(iter(workflow.functions), None))
+        root = root_above(folder, steps, arguments)
+        if not root:
+            warn_of_two_folders(folder, steps, tasks)
+        return root
 
     @staticmethod
     def _add_possible_scripts(workflow: "Workflow", code: "CodeSource") -> "CodeSource":

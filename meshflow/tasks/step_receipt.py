@@ -115,6 +115,8 @@ class StepReceipt:
         if any(not each.seed for each in random_streams.code_streams):  # Replicates differ.
             own["its stream of random numbers"] = random_streams.identity()
         inputs = staging.input_files(files.inputs, {} if self._stored is None else self._stored.inputs)
+        self.withheld = staging.withheld
+        """The files of the project that the step asks for and does not get."""
         self._declared_scripts = staging.declared_scripts
         self._reach = step._command_reach()
         self._whole = Receipt({**parts, **own}, inputs, places=places)

@@ -7,19 +7,23 @@ Invariants:
 4. The user is told of a file that the project has and the step does not get.
 """
 
+import posixpath
 from collections.abc import Collection, Sequence
 from functools import cached_property
 from typing import NamedTuple
 
 from meshflow.dependencies.states import status_of
 from meshflow.protocol.dependencies import Kind
-from meshflow.volumes.keys import ALL, covering, format_keys, is_tree
+from meshflow.volumes.keys import ALL, covering, format_keys, is_outside, is_tree
 from meshflow.volumes.patterns import Pattern, escape
 from meshflow.volumes.storage import MissingFile, Storage
 
 MAX_FILES = 1000
 MAX_BYTES = 256 * 1024 * 1024
 """The limits for one name or pattern. More is data, which each step would copy."""
+
+_MAX_LOOKUPS = 100
+"""More sidecars are found by listing their folders."""
 
 _TOO_LARGE = "it is too large to be copied without a declaration"
 _HAS_OUTPUTS = "it includes outputs of steps"
@@ -40,6 +44,8 @@ class Wanted(NamedTuple):
     """The patterns for what the steps of its workflow write."""
     unavailable: tuple[str, ...] = ()
     """Files of the project that it cannot get."""
+    endings: tuple[str, ...] = ()
+    """It may append these to the name of an input, or put them in place of its suffix."""
 
 
 class ImplicitInputs:
@@ -69,12 +75,31 @@ class ImplicitInputs:
             return
         self._storage = storage
         self._listings = [each for each in map(Pattern, wanted.patterns) if self._is_for_declared(each)]
-        for name in dict.fromkeys((*wanted.settings, *wanted.names)):
+        for name in dict.fromkeys((*wanted.settings, *wanted.names, *self._sidecars(inputs))):
             self._add_name(name)
         for pattern in map(Pattern, (*wanted.patterns, *wanted.guesses)):
             if not self._is_for_declared(pattern):
                 self._add_pattern(pattern)
         self.keys = [key for key in dict.fromkeys(self.keys) if key not in scripts]
+
+    def _sidecars(self, inputs: Collection[str]) -> list[str]:
+        """The names that the step may derive from those of its inputs."""
+        endings = self._wanted.endings
+        if not endings:
+            return []
+        files = [key for key in inputs if not (is_outside(key) or is_tree(key) or Pattern(key).wildcards)]
+        stems = [(key, stem) for key in files for stem in (posixpath.splitext(key)[0], key)]
+        names = [stem + ending for key, stem in stems for ending in endings if not key.endswith(ending)]
+        if len(names) <= _MAX_LOOKUPS:
+            return names
+        found: set[str] = set()
+        for folder in sorted({posixpath.dirname(key) for key in files}):
+            for ending in endings:
+                pattern = Pattern(posixpath.join(escape(folder), f"*{ending}"))
+                keys = sorted(pattern.search(self._storage))
+                self._storage.record(Kind.INPUTS, ALL + pattern.text, "\n".join(keys))
+                found.update(keys)
+        return [name for name in names if name in found]
 
     def _add_name(self, name: str) -> None:
         if self._is_declared(name):

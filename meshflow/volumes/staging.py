@@ -127,7 +127,7 @@ class Staging:
     """The output folders that the step creates itself, each with the files there that it does not replace."""
     find_implicit: "Callable[[Staging], ImplicitInputs] | None" = None
     """Searches the files that the step gets without declaring them; None: it asks for none."""
-    _withheld: Collection[str] = ()
+    withheld: Collection[str] = ()
 
     def __init__(
         self,
@@ -255,12 +255,12 @@ class Staging:
         if self.find_implicit is None:
             return ()
         found = self.find_implicit(self)
-        self._withheld = found.withheld
+        self.withheld = found.withheld
         return found.keys
 
     def _tell_missed(self, folder: str) -> None:
         """Name the files of the project that the step has asked for in vain."""
-        missed = {*self._withheld}
+        missed = {*self.withheld}
         if (paths := interim.failed_lookups()) and folder_of(self._volume) is not None:
             keys = {path.removeprefix(f"{folder}/") for path in paths if path.startswith(f"{folder}/")}
             keys = {key for key in keys if not self._is_output(key) and not is_scratch(key, self._scratch)}

@@ -43,13 +43,17 @@ FILES = {
     "data/a.csv": "1\n",
     "data/b.csv": "2\n",
     "data/deep/c.csv": "3\n",
+    "data/deep/d.dat": "4\n",
+    "conf/paths.json": '{"mask": "data/deep/d.dat"}',
     "conf/x.json": "[1]",
     "scripts/beside.cfg": "beside",
     "scripts/helper.py": "import os\nFOUND = os.path.exists('exclude.txt')",
     "scripts/check.sh": 'if [ -f exclude.txt ]; then cat data/*.csv "conf/x.json"; fi',
+    "scripts/paste.R": """n <- commandArgs(TRUE)[1]
+cat(file.exists(file.path("data", paste0(tolower(n), ".csv"))), file.exists(sprintf("conf/%s.json", "x")))""",
     "scripts/list.R": 'cat(list.files("data"), file.exists(file.path("conf", "x.json")), format(pi))',
 }
-IMPORTS = "import configparser, glob, os, subprocess\nfrom pathlib import Path\nCONF = Path('conf')\n"
+IMPORTS = "import configparser, glob, json, os, subprocess\nfrom pathlib import Path\nCONF = Path('conf')\n"
 EXPRESSIONS = {
     "ini": "configparser.ConfigParser().read('settings.ini')",
     "exists": "os.path.exists('exclude.txt')",
@@ -59,6 +63,11 @@ EXPRESSIONS = {
     "joined": "os.path.exists(os.path.join('conf', 'x.json'))",
     "constant": "(CONF / 'x.json').exists()",
     "formatted": "[os.path.exists(f'data/{name}.csv') for name in 'az']",
+    "percent": "[os.path.exists('data/%s.csv' % name) for name in 'az']",
+    "format": "[os.path.exists('data/{}.csv'.format(name)) for name in 'az']",
+    "suffix": "Path('data/a.txt').with_suffix('.csv').exists()",
+    "configured": "os.path.exists(json.load(open('conf/paths.json'))['mask'])",
+    "anywhere": "sorted(Path().rglob('*.dat'))",
     "pattern": "sorted(glob.glob('data/*.csv'))",
     "question": "sorted(glob.glob('data/?.csv'))",
     "method": "sorted(Path('data').glob('*.csv'))",
@@ -75,6 +84,7 @@ SCRIPTS = {
     **{name: f"{IMPORTS}print({text})" for name, text in EXPRESSIONS.items()},
     "module": "import helper\nprint(helper.FOUND)",
     "file": f"{IMPORTS}print((Path(__file__).parent / 'beside.cfg').exists())",
+    "sibling": f"{IMPORTS}print(Path(__file__).with_name('beside.cfg').exists())",
     "root": f"{IMPORTS}print((Path(__file__).resolve().parents[1] / 'exclude.txt').exists())",
 }
 COMMANDS = {
@@ -92,6 +102,7 @@ if find_spec("matplotlib"):
     COMMANDS["plot"] = f"{sys.executable} -c \"import matplotlib; print(matplotlib.rcParams['savefig.dpi'])\""
 if shutil.which("Rscript"):
     COMMANDS["r"] = "Rscript scripts/list.R"
+    COMMANDS["r_paste"] = "Rscript scripts/paste.R A"
 
 
 @pytest.fixture(scope="module")
@@ -200,6 +211,67 @@ def test_no_step_gets_old_outputs(client: Client, top: Path) -> None:
     assert outputs(top) == {"own": b"new\n", "other": b"none\n"}
     assert (top / "new.txt").read_text() == "new\n"
 
+    kept = completed(run(client, top))
+    assert "other" not in ran(kept)
+    assert "other (out/own)" in notes(kept)
+    assert "new.txt" not in notes(kept)
+
+
+@pytest.mark.parametrize(
+    "sidecar",
+    ["Path(raw).with_suffix('.json')", "raw.replace('.csv', '.json')", "raw + '.idx'", "f'{raw[:-4]}_meta.json'"],
+)
+def test_a_row_gets_the_sidecar_of_its_input(client: Client, top: Path, sidecar: str) -> None:
+    names = ("a.json", "a.csv.idx", "a_meta.json")
+    write(top, {f"data/{name}": "" for name in names})
+    write(top, {"scripts/side.py": f"{IMPORTS}import sys\nraw = sys.argv[1]\nprint(os.path.exists({sidecar}))"})
+    files = "inputs={'raw': 'data/$n.csv'}, outputs=['out/$n']"
+    line = f"ShellTask('side', '$python scripts/side.py $raw > out/$n', {files}).map(find_files('data/$n.csv'))"
+    completed(run(client, top, line))
+    assert outputs(top) == {"a": b"True\n", "b": b"False\n"}
+
+    write(top, {f"data/b{name[1:]}": "" for name in names})
+    assert ran(completed(run(client, top)))["side"] == 1
+    assert outputs(top) == {"a": b"True\n", "b": b"True\n"}
+
+
+def test_a_step_with_many_inputs_gets_their_sidecars(client: Client, top: Path) -> None:
+    write(top, {f"many/{number}.csv": "" for number in range(60)} | {"many/7.json": "", "many/other.json": ""})
+    count = "import os, sys\nprint(sum(os.path.exists(raw[:-4] + '.json') for raw in sys.argv[1:]))"
+    write(top, {"scripts/count.py": count})
+    line = step("count", "$python scripts/count.py $raw", "inputs={'raw': 'many/*.csv'}")
+    completed(run(client, top, line))
+    assert outputs(top) == {"count": b"1\n"}
+    write(top, {"many/8.json": ""})
+    completed(run(client, top))
+    assert outputs(top) == {"count": b"2\n"}
+
+
+@pytest.mark.parametrize(
+    ("file", "command", "tool"),
+    [
+        (".Rprofile", "Rscript -e 'cat(getOption(\"digits\"))'", "Rscript"),
+        (".env", "$python scripts/env.py", "dotenv"),
+        ("matplotlibrc", "$python scripts/plot.py", "matplotlib"),
+    ],
+)
+def test_an_edited_settings_file_repeats_a_step_without_files(
+    client: Client, top: Path, monkeypatch: pytest.MonkeyPatch, file: str, command: str, tool: str
+) -> None:
+    if not shutil.which(tool) and not find_spec(tool):
+        pytest.skip(f"needs {tool}")
+    monkeypatch.chdir(top)
+    write(top, {"scripts/env.py": "import dotenv\nprint(dotenv.dotenv_values('.env')['A'])"})
+    write(top, {"scripts/plot.py": "import matplotlib\nprint(int(matplotlib.rcParams['savefig.dpi']))"})
+    text = {".Rprofile": "options(digits = {})\n", ".env": "A={}\n", "matplotlibrc": "savefig.dpi: {}\n"}[file]
+    line = f"return ShellTask('show', {command!r}, arg='shown', cache=True)()"
+    for value, is_repeated in [(7, True), (7, False), (5, True)]:
+        if is_repeated:
+            write(top, {file: text.format(value)})
+        done = completed(run(client, top, line))
+        assert int(done.result()["shown"]) == value
+        assert bool(ran(done)) == is_repeated
+
 
 @pytest.mark.parametrize("reason", ["size", "outputs"])
 def test_a_pattern_that_cannot_be_supplied_stops_the_step(client: Client, top: Path, reason: str) -> None:
@@ -237,6 +309,15 @@ def test_a_notebook_that_climbs_starts_in_its_own_folder(client: Client, top: Pa
         lines.append(f"NotebookTask({name!r}, 'notebooks/{name}.ipynb', {files})()")
     completed(run(client, top, *lines))
     assert outputs(top) == {"up": b"1\nb\n", "top": b"1\n"}
+
+
+def test_a_notebook_without_files_does_so_too(client: Client, top: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    pytest.importorskip("nbclient")
+    monkeypatch.chdir(top)
+    cell = CELL | {"source": "import glob\ncount = len(glob.glob('../data/*.csv'))"}
+    write(top, {"notebooks/up.ipynb": json.dumps(NOTEBOOK | {"cells": [cell]})})
+    done = completed(run(client, top, "return NotebookTask('up', 'notebooks/up.ipynb', results=['count'])()"))
+    assert done.result()["count"] == 2
 
 
 def test_a_row_gets_a_file_at_the_top_whose_name_it_computes(client: Client, top: Path) -> None:
@@ -285,6 +366,51 @@ def test_a_script_in_a_subfolder_finds_its_inputs(
     monkeypatch.chdir(top.parent)
     completed(first.retry())
     assert outputs(top / data) == {"a": b"retried"}
+
+
+COPY = "copy = ShellTask('copy', 'cat $raw > out/a', inputs={'raw': 'data/$sample.csv'}, outputs=['out/a'])"
+WRITE = "copy = ShellTask('copy', 'echo 1 > out/$sample', outputs=['out/$sample'])"
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [
+        [step("a", "cat data/a.csv")],
+        [WRITE, "copy.map(read_rows('samples.csv'))"],
+        [WRITE, "copy(sample='a')"],
+        [COPY, "task(lambda: copy(sample='a').result(), name='outer')()"],
+        [
+            COPY.replace("$sample", "new"),
+            "copy(after=task(lambda: open('data/new.csv', 'w').write('1\\n'), name='new')())",
+        ],
+    ],
+    ids=["implicit input", "sheet", "folder of the output", "called step", "input that a task writes"],
+)
+def test_a_script_in_a_subfolder_uses_the_top_without_a_declared_input_there(
+    client: Client, top: Path, monkeypatch: pytest.MonkeyPatch, lines: list[str]
+) -> None:
+    monkeypatch.chdir(top)
+    write(top, {"samples.csv": "sample\na\n"})
+    if lines[-1] == "copy(sample='a')":
+        (top / "out").mkdir()
+    completed(run(client, top / "workflow", *lines))
+    assert outputs(top) == {"a": b"1\n"}
+    assert not (top / "workflow/out").exists()
+
+
+def test_a_script_keeps_its_folder_if_it_has_written_there(
+    client: Client, top: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.chdir(top)
+    look = "task(lambda row: open('out/a').read(), name='look')(copy(sample='a'))"
+    packed(top / "workflow", WRITE, look)
+    assert "'out/a'" in caplog.text
+    caplog.clear()
+
+    write(top, {"samples.csv": "sample\na\n", "workflow/out/a": "old", "out/other": ""})
+    completed(run(client, top / "workflow", WRITE, "copy.map(read_rows('samples.csv'))"))
+    assert outputs(top / "workflow") == {"a": b"1\n"}
+    assert "out/a" not in caplog.text
 
 
 @pytest.mark.parametrize(
