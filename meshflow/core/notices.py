@@ -14,10 +14,12 @@ from meshflow.core.reasons import (
     Reason,
     Run,
     Task,
+    awaited_value,
     is_suspended,
     of_activities,
     of_queue,
     of_run,
+    of_task,
     of_tasks,
 )
 from meshflow.ids import RunId
@@ -27,7 +29,7 @@ from meshflow.protocol.client_messages import Incident
 from meshflow.protocol.outcomes import Outcome
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import Pickled
-from meshflow.protocol.structs import Struct, field
+from meshflow.protocol.structs import Struct, field, replace
 
 ENDED = "ended"
 """This value in `when` means all final states."""
@@ -172,9 +174,18 @@ def _waits(run: Run, nodes: Sequence[Node], now: float) -> Iterator[tuple[float,
     if reason.code in _PROGRESS_CODES:
         return
     activities = [each.code for dag in run.dags.values() for each in of_activities(dag, nodes).values()]
-    if sum(task.state is State.RUNNING or is_suspended(task) for task in tasks) == activities.count(WAITING_FOR_CALLS):
-        causes = [each for each in reason.because if each.code != WAITING_FOR_CALLS] or [reason]
-        yield from [(since, key, each) for each in causes if each.code != "sleeping"][:1]
+    started = [task for task in tasks if not task.instances and (task.state is State.RUNNING or is_suspended(task))]
+    if len(started) != activities.count(WAITING_FOR_CALLS):
+        return
+    questions = [(wait, task) for task in tasks if (wait := awaited_value(task)) and wait.id]
+    if questions and run.paused_at is None:
+        wait, task = max(questions, key=lambda each: each[0].since)
+        newest = of_task(task, nodes)
+        others = f", with {len(questions) - 1} more waiting" if questions[1:] else ""
+        yield since, wait.id, replace(newest, text=newest.text + others)
+        return
+    causes = [each for each in reason.because if each.code != WAITING_FOR_CALLS] or [reason]
+    yield from [(since, key, each) for each in causes if each.code != "sleeping"][:1]
 
 
 def _moved_at(tasks: Sequence[Task]) -> float:

@@ -2,6 +2,7 @@
 
 from meshflow.core.notices import may_be_late, wait_notice
 from meshflow.core.reasons import Node, of_run
+from meshflow.protocol.inbox import ValueWait
 from meshflow.protocol.records import State
 from meshflow.protocol.structs import replace
 from meshflow.views.run import DagView, RunView, TaskView
@@ -81,3 +82,23 @@ def test_paused_run_can_be_late_but_ended_run_cannot() -> None:
     assert (late.notice.code, late.notice.fix) == ("paused_run", f"meshflow resume {RUN}")
     run.state = State.CANCELLED
     assert wait_notice(run, [IDLE], 801.0, 600.0) is None
+
+
+def asking(about: str, since: float) -> TaskView:
+    wait = ValueWait("approval", since, None, f"meshflow send --id {about}", id=about, about=about)
+    return TaskView(f"approval_{about}", "task", State.QUEUED, queued_at=since, wait=wait)
+
+
+def test_a_map_whose_rows_wait_is_reported() -> None:
+    mapped = TaskView("order", "task", State.RUNNING, started_at=102.0, instances=range(1, 2))
+    assert wait_notice(run_of(mapped, asking("first", 102.0)), [IDLE], 800.0, 600.0) is not None
+
+
+def test_each_new_question_is_reported_once() -> None:
+    first = wait_notice(run_of(asking("first", 102.0)), [IDLE], 800.0, 600.0)
+    done = TaskView("other", "task", State.COMPLETED, ended_at=900.0)
+    same = wait_notice(run_of(asking("first", 102.0), done), [IDLE], 1600.0, 600.0)
+    second = wait_notice(run_of(asking("first", 102.0), done, asking("second", 901.0)), [IDLE], 1600.0, 600.0)
+    assert first.key == same.key != second.key
+    assert second.notice.fix == "meshflow send --id second"
+    assert "1 more" in second.notice.text

@@ -309,7 +309,7 @@ def test_calls_that_update_one_database_do_not_invalidate_each_other_in_a_retry(
 
 
 OWN_CLEANUP = """
-import logging
+import logging, sys
 from meshflow import wait
 
 def close(folder):
@@ -350,6 +350,35 @@ def attempt_or_close(folder):
         return False
     return True
 
+def check(folder):
+    if is_first(folder):
+        close(folder)
+        return False
+    return True
+
+def twice(x):
+    return 2 * abs(x)
+
+class Shutter:
+    def __init__(self, folder): self.folder = folder
+    def __enter__(self): pass
+    def __exit__(self, *_): self.shut()
+    def __setitem__(self, *_): self.shut()
+    def shut(self): close(self.folder)
+
+@task
+def inner(folder):
+    try: expose(folder)
+    finally: close(folder)
+
+async def guarded(folder):
+    async def guard():
+        try: await asyncio.Event().wait()
+        finally: close(folder)
+    watching = asyncio.create_task(guard())
+    await asyncio.sleep(0)
+    await glitch_once(folder)
+
 def work(folder):
     if is_first(folder):
         time.sleep(30)
@@ -374,6 +403,20 @@ OPEN = "act(folder, 'open').result()\n    "
         (OPEN + "if not attempt_or_close(folder): raise OSError", True),
         (OPEN + "h = glitch_once(folder)\n    wait([h])\n    close(folder)\n    h.result()", True),
         (OPEN + "h = glitch_once(folder)\n    wait([h])\n    close(folder)\n    return h", True),
+        (
+            OPEN
+            + "try: expose(folder); return\n    except Declined as e: saved = e\n    close(folder)\n    raise saved",
+            True,
+        ),
+        (OPEN + "if is_first(folder): close(folder); sys.exit('no beam')", True),
+        (OPEN + "if not check(folder): raise OSError", True),
+        (OPEN + "try: return glitch_once(folder)\n    finally: close(folder)", True),
+        (OPEN + "try: expose(folder)\n    finally: Shutter(folder)['state'] = 0", True),
+        (OPEN + "try: expose(folder)\n    finally: print(Shutter(folder).shut())", True),
+        (OPEN + "inner(folder).result()", True),
+        ("with Shutter(folder): act(folder, 'open').result(); expose(folder)", True),
+        (OPEN + "asyncio.run(guarded(folder))", True),
+        (OPEN + "try: expose(folder)\n    finally: print(twice(1))", False),
         (OPEN + "if is_first(folder): raise OSError\n    close(folder)", False),
         ("close(folder)\n    " + OPEN + "if is_first(folder): raise OSError", False),
         (OPEN + "[].append(1)\n    print(1)\n    time.sleep(0)\n    if is_first(folder): raise OSError", False),
@@ -428,6 +471,29 @@ def test_a_stopped_node_reports_only_the_cleanup_before_the_refused_call(story, 
     story.mesh.terminate(story.worker)
     story.mesh.start("task")
     assert story.finish() is State.COMPLETED
+    assert ("in its own code" in story.warnings) == is_reported
+
+
+@pytest.mark.parametrize(
+    ("cleanup", "rounds", "is_reported"),
+    [
+        ("close(folder)", 2, True),
+        ("close(folder)", 1, False),
+        ("print(1)", 2, False),
+        ("act(folder, 'shut')", 2, False),
+    ],
+)
+def test_a_restart_reports_the_repeated_cleanup_of_an_earlier_round(story, cleanup, rounds, is_reported):
+    body = f"""for left in reversed(range({rounds})):
+        act(folder, 'open').result()
+        try:
+            act(folder, 'expose').result()
+            left or wait_for('go').result()
+        finally:
+            {cleanup}"""
+    story.start(OWN_CLEANUP.format(retries=0, body=body))
+    story.restart_at("go")
+    assert story.finish(go=1) is State.COMPLETED
     assert ("in its own code" in story.warnings) == is_reported
 
 

@@ -84,7 +84,7 @@ WORDINGS = {
     ),
     Topic.OWN_CLEANUP: Wording(
         "a task may have cleaned up in its own code, at ",
-        "a retry keeps its finished calls, so if the clean-up undoes one of them, move it into a called task",
+        "retries and restarts keep its finished calls, so if this undoes one of them, move it into a called task",
     ),
     Topic.BLOCKED_CLEANUP: Wording("a deadlock has kept these tasks from cleaning up: ", "do their work by hand"),
     Topic.EXCLUDED: Wording(

@@ -48,6 +48,13 @@ class Position(NamedTuple):
     offset: int
 
 
+class Block(NamedTuple):
+    """A block with `with` or `finally`."""
+
+    code: CodeType
+    handler: int
+
+
 class Checkpoint(NamedTuple):
     """Where a task has last made a call, or first seen that one has failed."""
 
@@ -56,6 +63,11 @@ class Checkpoint(NamedTuple):
     is_failure: bool = False
     is_raised: bool = False
     """Whether the failure was raised there."""
+
+    @property
+    def blocks(self) -> list[Block]:
+        """Those around it."""
+        return [Block(code, handler) for code, offset in self.stack for handler in _place(code, offset).blocks]
 
     @classmethod
     def here(cls, *, is_failure: bool = False, is_raised: bool = False) -> "Checkpoint":

@@ -1,24 +1,27 @@
-"""Finds clean-up that a failed caller may have done in its own code, as in `finally: shutter.close()`.
+"""Finds clean-up that a caller may have done in its own code, as in `finally: shutter.close()`.
 
-Only a call tells the owner that earlier calls may be undone. So a retry keeps them here, and the run must warn.
+Only a call tells the owner that earlier calls may be undone. So a retry or restart keeps them here, and the run must
+warn.
 """
 
 import dis
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Sequence
+from inspect import CO_COROUTINE
 from itertools import chain, dropwhile
 from types import CodeType
 
+from meshflow.interpreter import byte_code
 from meshflow.interpreter.loaded_modules import is_installed
-from meshflow.processes.runner.call_roles import Checkpoint, Position
+from meshflow.processes.runner.call_roles import Block, Checkpoint, Position
 from meshflow.processes.runner.control_flow import ControlFlow
 from meshflow.processes.runner.elapsed_time import LOGGERS, line_of, place_in
 
 _CLOSERS = frozenset(("ExitStack", "AsyncExitStack", "closing", "aclosing"))
-"""Other context managers only undo their own start."""
+"""Other context managers of libraries only undo their own start."""
+_EXITS = frozenset(("__exit__", "__aexit__"))
 
-_HARMLESS = frozenset(
-    (*LOGGERS, "result", "wait", "cancel", "sleep", "append", "extend", "add", "update", "setdefault", "sort", "pop")
-)
+_CONTAINER_METHODS = ("append", "extend", "add", "update", "setdefault", "sort", "pop")
+_HARMLESS = frozenset((*LOGGERS, *_CONTAINER_METHODS, "warn", "print_exc", "result", "wait", "cancel", "sleep"))
 """Statements with these names only log, wait, or fill a container."""
 
 _NAMES = ("LOAD_GLOBAL", "LOAD_ATTR", "LOAD_METHOD")
@@ -26,12 +29,112 @@ _NAMES = ("LOAD_GLOBAL", "LOAD_ATTR", "LOAD_METHOD")
 _Found = tuple[CodeType, dis.Instruction]
 
 
-def own_cleanup(error: BaseException, checkpoint: Checkpoint, *, has_entered_by_call: bool) -> str:
-    """The place of a clean-up before or after this error; empty: there is none. `has_entered_by_call`: a context
-    manager has made a call at the start of its block."""
-    errors = _with_earlier_errors(error)
-    places = chain(_in_handlers(errors, has_entered_by_call=has_entered_by_call), _before_error(error, checkpoint))
-    return next((place_in(code, line_of(step)) for code, step in places), "")
+class OwnCleanups:
+    """`own_code` has the functions that the task may run in its own process."""
+
+    def __init__(self, own_code: Sequence[CodeType]) -> None:
+        self._codes = [code for own in own_code for code in byte_code.nested(own)]
+        self._acting: set[str] = set()
+        """The names of the user's functions that have side effects."""
+        while new := {each.co_name for each in self._codes if each.co_name not in self._acting and self._acts(each)}:
+            self._acting |= new
+        self._has_acting_exit = not _EXITS.isdisjoint(self._acting)
+
+    def place(self, error: BaseException, checkpoint: Checkpoint, *, has_entered_by_call: bool) -> str:
+        """That of a clean-up before or after this error; empty: there is none. `has_entered_by_call`: a context
+        manager has made a call at the start of its block."""
+        in_handlers = self._in_handlers(error, counts_any_with=has_entered_by_call or self._has_acting_exit)
+        found = chain(in_handlers, self._before_error(error, checkpoint), self._in_coroutines(error))
+        return next((place_in(code, line_of(step)) for code, step in found), "")
+
+    def place_in_blocks(self, blocks: Iterable[Block]) -> str:
+        """The same for blocks that the task has left without a clean-up call."""
+        for code, handler in blocks:
+            flow = ControlFlow(code)
+            clause = [*flow.reachable(handler, follows_exceptions=False)]
+            if any(flow.steps[index].opname == "WITH_EXCEPT_START" for index in clause):
+                steps = [flow.steps[handler]] if self._has_acting_exit else []
+            else:
+                steps = [step for _, step in self._actions(code, flow, clause)]
+            if steps:
+                return place_in(code, line_of(steps[0]))
+        return ""
+
+    def _in_handlers(self, error: BaseException, *, counts_any_with: bool) -> Iterator[_Found]:
+        """In the handlers that the error has passed, as far as they have run."""
+        errors = _with_earlier_errors(error)
+        interruptions = [each for one in errors if not isinstance(one, Exception) for each in _passed(one)]
+        for code, offset in chain.from_iterable(map(_passed, errors)):
+            flow = ControlFlow(code)
+            ends = {flow.steps[flow.index_at(each.offset)].offset for each in interruptions if each.code is code}
+            counts_with = counts_any_with or not _CLOSERS.isdisjoint(code.co_names)
+            for handler in flow.with_handlers(flow.index_at(offset))[1:]:
+                for index in flow.reachable(handler, follows_exceptions=False):
+                    if any(step.offset in ends for step in flow.statement(index)):
+                        break
+                    is_exit = flow.steps[index].opname == "WITH_EXCEPT_START"
+                    if (is_exit and counts_with) or self._cleans_up(flow, index):
+                        yield code, flow.steps[index]
+
+    def _in_coroutines(self, error: BaseException) -> Iterator[_Found]:
+        """Asyncio cancels the other tasks of a failed one, and no traceback shows their handlers."""
+        passed = {each.code for one in _with_earlier_errors(error) for each in _passed(one)}
+        if isinstance(error, Exception) and any(code.co_flags & CO_COROUTINE for code in passed):
+            for code in self._codes:
+                if code.co_flags & CO_COROUTINE and code not in passed:
+                    flow = ControlFlow(code)
+                    yield from ((code, step) for at, step in enumerate(flow.steps) if self._cleans_up(flow, at))
+
+    def _cleans_up(self, flow: ControlFlow, index: int) -> bool:
+        if not flow.steps[index].opname.startswith(("CALL", "STORE_ATTR", "STORE_SUBSCR")):
+            return False
+        statement = flow.statement(index)
+        only_logs = any(step.argval in LOGGERS or step.opname == "RAISE_VARARGS" for step in statement)
+        if only_logs and self._acting.isdisjoint(_names_in(statement)):
+            return False
+        return bool(flow.running_handlers(index)) and flow.always_raises(index, is_uncaught=False)
+
+    def _before_error(self, error: BaseException, checkpoint: Checkpoint) -> Iterator[_Found]:
+        """A retry may take another path if the task has decided to fail, or has gone on after a failed call."""
+        passed = [*filter(_is_own, dropwhile(_is_own, _traceback(error)))]  # MeshFlow calls the task.
+        is_decided = isinstance(error, SystemExit) or any(map(_is_raise, passed))
+        if not isinstance(error, Exception | SystemExit) or not (is_decided or checkpoint.is_failure):
+            return
+        ends = dict(reversed(passed))  # An error that is raised again has the later place first.
+        can_return = not checkpoint.is_raised
+        for code, offset in filter(_is_own, checkpoint.stack):
+            flow = ControlFlow(code)
+            index = flow.index_at(offset)
+            handler = flow.handler_of(index) if checkpoint.is_raised else None
+            starts = [index + 1] if can_return else []
+            if handler is not None:
+                starts.append(handler)
+                can_return = True
+            goals = [flow.index_at(ends.pop(code))] if code in ends else flow.returns()
+            yield from self._actions(code, flow, flow.between(starts, goals, avoiding=index))
+        for code, end in ends.items() if is_decided else ():
+            flow = ControlFlow(code)
+            yield from self._actions(code, flow, flow.between([0], [flow.index_at(end)]))
+
+    def _acts(self, code: CodeType) -> bool:
+        flow = ControlFlow(code)
+        return any(self._actions(code, flow, range(len(flow.steps))))
+
+    def _actions(self, code: CodeType, flow: ControlFlow, indices: Iterable[int]) -> Iterator[_Found]:
+        """Those that exist for their side effects, or call a function of the user that has some."""
+        for index in indices:
+            step = flow.steps[index]
+            is_call = step.opname.startswith("CALL")
+            if not is_call and step.opname != "STORE_ATTR":
+                continue
+            names = _names_in(flow.statement(index))
+            is_statement = not is_call or flow.is_discarded(index)
+            if (is_statement and _HARMLESS.isdisjoint(names)) or not self._acting.isdisjoint(names):
+                yield code, step
+
+
+def _names_in(statement: list[dis.Instruction]) -> list[str]:
+    return [step.argval for step in statement if step.opname in _NAMES]
 
 
 def _with_earlier_errors(error: BaseException) -> list[BaseException]:
@@ -58,74 +161,6 @@ def _is_own(position: Position) -> bool:
     return not is_installed(position.code.co_filename)
 
 
-# --- in the handlers that an error has passed ---
-
-
-def _in_handlers(errors: list[BaseException], *, has_entered_by_call: bool) -> Iterator[_Found]:
-    interruptions = [each for error in errors if not isinstance(error, Exception) for each in _passed(error)]
-    for code, offset in chain.from_iterable(map(_passed, errors)):
-        flow = ControlFlow(code)
-        counts_with = has_entered_by_call or not _CLOSERS.isdisjoint(code.co_names)
-        interrupted = {flow.steps[flow.index_at(each.offset)].offset for each in interruptions if each.code is code}
-        for handler in flow.with_handlers(flow.index_at(offset))[1:]:
-            for index in flow.reachable(handler, follows_exceptions=False):
-                if any(step.offset in interrupted for step in flow.statement(index)):
-                    break
-                if _is_cleanup(flow, index, counts_with=counts_with):
-                    yield code, flow.steps[index]
-
-
-def _is_cleanup(flow: ControlFlow, index: int, *, counts_with: bool) -> bool:
-    name = flow.steps[index].opname
-    if name == "WITH_EXCEPT_START":
-        return counts_with
-    is_action = name.startswith(("CALL", "STORE_ATTR")) and not any(map(_logs_or_raises, flow.statement(index)))
-    return is_action and bool(flow.running_handlers(index)) and flow.always_raises(index, is_uncaught=False)
-
-
-def _logs_or_raises(step: dis.Instruction) -> bool:
-    return step.argval in LOGGERS or step.opname == "RAISE_VARARGS"
-
-
-# --- on the way to an error ---
-
-
-def _before_error(error: BaseException, checkpoint: Checkpoint) -> Iterator[_Found]:
-    """A retry may take another path if the task has decided to fail, or has gone on after a failed call."""
-    passed = [*filter(_is_own, dropwhile(_is_own, _traceback(error)))]  # MeshFlow calls the task.
-    is_decided = any(map(_is_raise, passed))
-    if not isinstance(error, Exception) or not (is_decided or checkpoint.is_failure):
-        return
-    ends = dict(passed)
-    can_return = not checkpoint.is_raised
-    for code, offset in filter(_is_own, checkpoint.stack):
-        flow = ControlFlow(code)
-        index = flow.index_at(offset)
-        handler = flow.handler_of(index) if checkpoint.is_raised else None
-        starts = [index + 1] if can_return else []
-        if handler is not None:
-            starts.append(handler)
-            can_return = True
-        goals = [flow.index_at(ends.pop(code))] if code in ends else flow.returns()
-        yield from _actions(code, flow, flow.between(starts, goals, avoiding=index))
-    for code, end in ends.items() if is_decided else ():
-        flow = ControlFlow(code)
-        yield from _actions(code, flow, flow.between([0], [flow.index_at(end)]))
-
-
-def _actions(code: CodeType, flow: ControlFlow, indices: list[int]) -> Iterator[_Found]:
-    return ((code, flow.steps[index]) for index in indices if _is_action(flow, index))
-
-
 def _is_raise(position: Position) -> bool:
     flow = ControlFlow(position.code)
     return flow.steps[flow.index_at(position.offset)].opname == "RAISE_VARARGS"
-
-
-def _is_action(flow: ControlFlow, index: int) -> bool:
-    """Whether this ends a statement that exists for its side effect."""
-    name = flow.steps[index].opname
-    if name != "STORE_ATTR" and not (name.startswith("CALL") and flow.is_discarded(index)):
-        return False
-    names = [step.argval for step in flow.statement(index) if step.opname in _NAMES]
-    return _HARMLESS.isdisjoint(names)

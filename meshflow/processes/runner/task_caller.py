@@ -31,7 +31,7 @@ from meshflow.processes.runner import inherited_roles
 from meshflow.processes.runner.call_describer import CallDescriber
 from meshflow.processes.runner.call_errors import error_of
 from meshflow.processes.runner.call_requests import CallRequests, Identity
-from meshflow.processes.runner.call_roles import Checkpoint, Role, is_last_call_of, role_of_call
+from meshflow.processes.runner.call_roles import Block, Checkpoint, Role, is_last_call_of, role_of_call
 from meshflow.processes.runner.call_settings import CallSettings
 from meshflow.processes.runner.caller_termination import is_in_call_code
 from meshflow.processes.runner.elapsed_time import condition_on_elapsed_time
@@ -61,6 +61,7 @@ from meshflow.tasks.step import Step
 
 if TYPE_CHECKING:
     from meshflow.processes.runner.awaited_calls import AwaitedCalls
+    from meshflow.processes.runner.own_cleanup import OwnCleanups
     from meshflow.processes.runner.replay import Replay
 
 _LOG = logging.getLogger("meshflow")
@@ -108,6 +109,8 @@ class TaskCaller:
         self._has_undone = False
         """Whether a call may have undone others."""
         self._checkpoint = Checkpoint()
+        self._replayed_blocks: list[Block] = []
+        """Those around the last call that an earlier attempt had made too."""
         self._awaited: dict[object, AwaitedCalls] = {}
         self._awaited_keys: set[str] = set()
         self._forwarded = ""
@@ -275,6 +278,7 @@ class TaskCaller:
                 self._check_library_deadline(key)
             if self._replay is not None and key in self._replay.calls:
                 self._note_found(self._replay, key, is_sleep=call.is_sleep)
+                self._check_left_blocks(role)
             if end is None:
                 name = self._start_checked(call, replace(pack(), key=key), data, is_repeated=key != identity.key)
             else:
@@ -285,7 +289,8 @@ class TaskCaller:
                 self._guarded.add(key, call.dag.result_task)
         if role.has_handlers and not role.is_cleanup and is_last_call_of(self._task_code):
             for returned in self._guarded.returned():  # The block may clean up without a call.
-                self._ends.first([returned])
+                if self._ends.first([returned]).failure is not None:
+                    self._checkpoint = Checkpoint.here(is_failure=True)
         return CallHandle(name, self, key, identity.site)
 
     def _note_found(self, replay: "Replay", key: str, *, is_sleep: bool) -> None:
@@ -293,6 +298,24 @@ class TaskCaller:
         if not replay.is_behind and not self._has_caught_up:
             self._has_caught_up = True
             self._owner.ask(CallEnds, ReadEnds(self._ends.count, has_caught_up=True))
+
+    def _check_left_blocks(self, role: Role) -> None:
+        """A clean-up that is repeated between two recorded calls runs after the calls that once followed it."""
+        blocks = Checkpoint.here().blocks if role.has_handlers else []
+        left = [block for block in self._replayed_blocks if block not in blocks]
+        self._replayed_blocks = blocks
+        if left and not role.is_cleanup:
+            self._warn_of_own_cleanup(self._own_cleanups.place_in_blocks(left))
+
+    @cached_property
+    def _own_cleanups(self) -> "OwnCleanups":
+        from meshflow.processes.runner.own_cleanup import OwnCleanups  # Few callers fail or restart.
+
+        return OwnCleanups(self._describer.own_code)
+
+    def _warn_of_own_cleanup(self, place: str) -> None:
+        if place:
+            self._owner.warn(Note(Topic.OWN_CLEANUP, place, place))
 
     def _start_checked(self, call: WiredCall, request: StartCall, data: run_data.RunData, *, is_repeated: bool) -> str:
         """Start a call, or attach to an open one. Returns its name."""
@@ -491,14 +514,13 @@ class TaskCaller:
     def note_error(self, error: BaseException) -> None:
         """This error has left the function of the task."""
         ends = filter(None, map(self._ends.by_key.get, self._with_effects))
-        if self._has_undone or all(end.failure is not None for end in ends):
+        may_keep_calls = self._job.called is not None or any(end.failure is None for end in ends)
+        if self._has_undone or not may_keep_calls:
             return
         with _unobserved():
-            from meshflow.processes.runner.own_cleanup import own_cleanup  # Few callers fail.
-
-            place = own_cleanup(error, self._checkpoint, has_entered_by_call=self._guarded.has_entered_by_call)
-        if place:
-            self._owner.warn(Note(Topic.OWN_CLEANUP, place, place))
+            has_entered = self._guarded.has_entered_by_call
+            place = self._own_cleanups.place(error, self._checkpoint, has_entered_by_call=has_entered)
+        self._warn_of_own_cleanup(place)
 
     def await_cleanups(self, *, has_completed: bool = False) -> None:
         """Clean-up calls end before their caller: they may need its instrument, and a retry must follow them."""
