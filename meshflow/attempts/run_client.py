@@ -44,6 +44,11 @@ class RunClient(ABC):
         """Whether the task was told to stop."""
 
     @property
+    def is_node_gone(self) -> bool:
+        """Whether the node of the task has died."""
+        return False
+
+    @property
     def has_effects(self) -> bool:
         """Whether the task has sent a request to its run, has written to the data store, or was told to stop. Then its
         result cannot replace it."""

@@ -23,6 +23,8 @@ class CallFacts(Struct, tag=240):
     """Files that the caller itself has read for the first time since its previous call."""
     seen_failures: tuple[str, ...] = ()
     """The keys of the failed calls that the caller has seen since then."""
+    own_cleanup: str = ""
+    """The place at which the caller may clean up in its own code after a block around the call."""
 
 
 class PastCall(Struct, tag=241):

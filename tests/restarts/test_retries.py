@@ -417,6 +417,7 @@ OPEN = "act(folder, 'open').result()\n    "
         ("with Shutter(folder): act(folder, 'open').result(); expose(folder)", True),
         (OPEN + "asyncio.run(guarded(folder))", True),
         (OPEN + "try: expose(folder)\n    finally: print(twice(1))", False),
+        (OPEN + "try: expose(folder)\n    except Declined as error: error.add_note('x'); raise", False),
         (OPEN + "if is_first(folder): raise OSError\n    close(folder)", False),
         ("close(folder)\n    " + OPEN + "if is_first(folder): raise OSError", False),
         (OPEN + "[].append(1)\n    print(1)\n    time.sleep(0)\n    if is_first(folder): raise OSError", False),
@@ -463,6 +464,8 @@ def test_a_cleanup_without_a_call_is_reported_after_a_cancellation(story):
         (OPEN + "try: work(folder)\n    finally: act(folder, 'shut').result(); close(folder)", False),
         (OPEN + "try: work(folder)\n    finally: close(folder); act(folder, 'shut').result()", True),
         ("with locked(folder): work(folder)", False),
+        (OPEN + "try: work(folder)\n    except Exception: close(folder); raise", False),
+        (OPEN + "try: work(folder)\n    except BaseException: close(folder); raise", True),
     ],
 )
 def test_a_stopped_node_reports_only_the_cleanup_before_the_refused_call(story, body, is_reported):
@@ -495,6 +498,17 @@ def test_a_restart_reports_the_repeated_cleanup_of_an_earlier_round(story, clean
     story.restart_at("go")
     assert story.finish(go=1) is State.COMPLETED
     assert ("in its own code" in story.warnings) == is_reported
+
+
+@pytest.mark.parametrize(
+    ("cleanup", "is_reported"), [("close(folder)", True), ("print(1)", False), ("act(folder, 'shut')", False)]
+)
+def test_the_plan_of_a_retry_reports_a_cleanup_that_has_ended_normally(story, cleanup, is_reported):
+    body = OPEN + f"try: act(folder, 'expose').result()\n    finally: {cleanup}\n    glitch_once(folder).result()"
+    story.start(OWN_CLEANUP.format(retries=0, body=body))
+    assert story.finish() is State.FAILED
+    assert "in its own code" not in story.warnings
+    assert any("in its own code" in doubt for doubt in story.run.plan_retry().doubts) == is_reported
 
 
 def test_a_retry_repeats_a_cancelled_call_that_no_call_has_overtaken_as_plain_python_does(story):

@@ -12,7 +12,7 @@ from meshflow.protocol.records import State
 from tests.restarts.programs import FOOTER, HEADER, LEAVES, Behaviour, Ledger, in_plain_python, open_tasks, program
 from tests.skips import LONG, needs_program
 from tests.store.mongod import run_command, running_mongod
-from tests.system.real_mesh import PRELOAD, RealMesh, eventually, finish
+from tests.system.real_mesh import PRELOAD, RealMesh, eventually, finish, is_running
 
 pytestmark = pytest.mark.system
 
@@ -100,6 +100,36 @@ def test_generated_programs_have_the_effects_of_plain_python(tmp_path, store_set
         ]
         assert found == expected, [run.reason for run in runs]
         assert not [note for run in runs for note in run.view().outcome.notes]
+
+
+OWN_FINALLY = """
+import time
+
+@task
+def root(folder, x):
+    act(folder, "open").result()
+    try:
+        open(f"{{folder}}/{{os.getpid()}}.pid", "w").close()
+        {body}
+    finally:
+        open(f"{{folder}}/closed", "w").close()
+"""
+
+
+def test_callers_of_a_killed_node_undo_nothing(tmp_path):
+    bodies = ["wait_for('never').result()", "time.sleep(600)"] * 2
+    ledgers = [Ledger(tmp_path / f"effects{number}") for number in range(len(bodies))]
+    with host(tmp_path) as mesh:
+        mesh.start("a", ["workflow", "dag", "task"], 4)
+        mesh.await_ready()
+        for ledger, body in zip(ledgers, bodies, strict=True):
+            script = mesh.write("own.py", HEADER + LEAVES + OWN_FINALLY.format(body=body) + FOOTER)
+            mesh.submit(script, {"folder": str(ledger.folder)})
+            eventually(lambda ledger=ledger: [*ledger.folder.glob("*.pid")], "the block")
+        mesh.signal("a", signal.SIGKILL)
+        pids = [int(path.stem) for path in tmp_path.glob("effects*/*.pid")]
+        eventually(lambda: not any(map(is_running, pids)), "the ends of the callers")
+    assert not [*tmp_path.glob("effects*/closed")]
 
 
 HOLDER = """

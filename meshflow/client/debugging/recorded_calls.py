@@ -52,6 +52,8 @@ class _ResultRemoved(CallsRefused):
 class RecordedOwner:
     """Answers a `TaskCaller` in place of its `TaskClient`. `calls` are by their sites, in the order of their ends."""
 
+    is_node_gone = False
+
     def __init__(self, calls: Mapping[str, RecordedCall], tell: Callable[[str], None], *, is_kept: bool) -> None:
         self._advice = _KEPT_ADVICE if is_kept else _ADVICE
         self._calls, self._tell = calls, tell

@@ -50,6 +50,8 @@ class CallArchive:
         """Of all tasks in the log."""
         self.own_cleanups: dict[str, None] = {}
         """The places at which callers have cleaned up without a call."""
+        self.cleaning_blocks: dict[str, str] = {}
+        """By the path of a caller, a place at which it may have done so after a call, if no call has cleaned up."""
         self._run, self._history, self._table = run, history, history.table
         self._logged: dict[int, _LoggedCall] = {}
         """The call of each called task and instance."""
@@ -121,8 +123,12 @@ class CallArchive:
             for each in (task,) if spec.splits is None else self._table.instances.get(task, ()):
                 if not spec.is_builtin and not spec.wait_name:
                     self._add_task(each, caller, dag.local_names[spec.name])
+        if entry.facts is not None and entry.facts.own_cleanup:
+            self.cleaning_blocks[caller] = entry.facts.own_cleanup
         may_undo = entry.is_cleanup if entry.facts is None else entry.facts.may_undo
         calls[entry.site] = replace(calls[entry.site], may_undo=may_undo)
+        if may_undo:
+            self.cleaning_blocks.pop(caller, None)
         self._latest.setdefault(entry.caller, {})[entry.key] = replace(entry, spec=b"", payloads={}), tasks
         self._made.setdefault(entry.caller, []).append(MadeCall(may_undo, [self.paths[task] for task in tasks]))
 

@@ -108,7 +108,8 @@ class CallOffers:
         """Sentences for the plan."""
         for name in self._archive.unfinished_cleanups():
             yield f"The clean-up of {name} has not finished; check what it has left undone."
-        for place in self._archive.own_cleanups:
+        in_blocks = [place for caller, place in self._archive.cleaning_blocks.items() if self._is_open(caller)]
+        for place in dict.fromkeys([*self._archive.own_cleanups, *in_blocks]):
             yield f"A task may have cleaned up in its own code, at {place}; use --again for calls that this has undone."
         for task in self._archive.tasks.values():
             if _is_given_up(task) and self._is_open(task.path) and not self._has_changed_root(task.path):

@@ -25,6 +25,13 @@ def is_in_call_code(frame: FrameType) -> bool:
     return modules[0].startswith("asyncio.") or any(module in _CALL_MODULES for module in modules)
 
 
+def exit_without_cleanup() -> None:
+    """End the process from any of its threads, as a suspension does."""
+    termination.run_in_main_thread(termination.exit_terminated)
+    while True:
+        time.sleep(_RESEND_S)
+
+
 class CallerTermination:
     """`ask_owner` is that of a `CallClient`."""
 

@@ -58,6 +58,12 @@ class ControlFlow:
                 break
         return True
 
+    def catches_only(self, handler: int, name: str) -> bool:
+        """Whether the handler is the one clause `except name`."""
+        reached = [self.steps[index] for index in self.reachable(handler, follows_exceptions=False)]
+        is_single = sum(step.opname == "CHECK_EXC_MATCH" for step in reached) == 1
+        return is_single and self.steps[handler + 1].argval == name
+
     def is_returned(self, index: int) -> bool:
         """Whether the value is still on the stack at the end of its block."""
         return self._rest_of_return(index) is not None

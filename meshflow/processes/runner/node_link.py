@@ -218,6 +218,13 @@ class NodeLink:
             raise RequestFailed("there will be no answer: the task or its node ended in the meantime")
         return call.answers
 
+    @property
+    def is_node_gone(self) -> bool:
+        """Whether the node has closed the connection."""
+        poller = select.poll()
+        poller.register(self._channel, select.POLLHUP)
+        return any(events & select.POLLHUP for _, events in poller.poll(0))
+
     def start_lock(self) -> AbstractContextManager[object]:
         """Lets one thread at a time send `start_dag`, because the owner compares attempts by the order of these
         requests. A fork may have copied the lock while it was held, and cannot ask anyway."""
@@ -525,6 +532,11 @@ class TaskClient(RunClient):
     def is_stopping(self) -> bool:
         """Whether the task was told to stop."""
         return self._link.is_stopping
+
+    @property
+    def is_node_gone(self) -> bool:
+        """Whether the node of the task has died."""
+        return self._link.is_node_gone
 
     def cached(self, key: str) -> bytes | None:
         """The stored result for a key; None if there is none, or if it is not available at once.

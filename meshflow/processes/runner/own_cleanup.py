@@ -6,6 +6,7 @@ warn.
 
 import dis
 from collections.abc import Iterable, Iterator, Sequence
+from functools import cache
 from inspect import CO_COROUTINE
 from itertools import chain, dropwhile
 from types import CodeType
@@ -21,8 +22,9 @@ _CLOSERS = frozenset(("ExitStack", "AsyncExitStack", "closing", "aclosing"))
 _EXITS = frozenset(("__exit__", "__aexit__"))
 
 _CONTAINER_METHODS = ("append", "extend", "add", "update", "setdefault", "sort", "pop")
-_HARMLESS = frozenset((*LOGGERS, *_CONTAINER_METHODS, "warn", "print_exc", "result", "wait", "cancel", "sleep"))
-"""Statements with these names only log, wait, or fill a container."""
+_PASSIVE = frozenset((*LOGGERS, "warn", "print_exc", "add_note", "sleep"))
+_HARMLESS = _PASSIVE.union(_CONTAINER_METHODS, ("result", "wait", "cancel", "seed", "writerow"))
+"""Outside of handlers, statements with these names only log, wait, or collect values."""
 
 _NAMES = ("LOAD_GLOBAL", "LOAD_ATTR", "LOAD_METHOD")
 
@@ -38,6 +40,7 @@ class OwnCleanups:
         """The names of the user's functions that have side effects."""
         while new := {each.co_name for each in self._codes if each.co_name not in self._acting and self._acts(each)}:
             self._acting |= new
+        self._place_in_block = cache(self._find_in_block)
         self._has_acting_exit = not _EXITS.isdisjoint(self._acting)
 
     def place(self, error: BaseException, checkpoint: Checkpoint, *, has_entered_by_call: bool) -> str:
@@ -48,17 +51,18 @@ class OwnCleanups:
         return next((place_in(code, line_of(step)) for code, step in found), "")
 
     def place_in_blocks(self, blocks: Iterable[Block]) -> str:
-        """The same for blocks that the task has left without a clean-up call."""
-        for code, handler in blocks:
-            flow = ControlFlow(code)
-            clause = [*flow.reachable(handler, follows_exceptions=False)]
-            if any(flow.steps[index].opname == "WITH_EXCEPT_START" for index in clause):
-                steps = [flow.steps[handler]] if self._has_acting_exit else []
-            else:
-                steps = [step for _, step in self._actions(code, flow, clause)]
-            if steps:
-                return place_in(code, line_of(steps[0]))
-        return ""
+        """The same for the ends of these blocks."""
+        return next(filter(None, map(self._place_in_block, blocks)), "")
+
+    def _find_in_block(self, block: Block) -> str:
+        flow = ControlFlow(block.code)
+        clause = [*flow.reachable(block.handler, follows_exceptions=False)]
+        exits = [flow.steps[index] for index in clause if flow.steps[index].opname == "WITH_EXCEPT_START"]
+        if exits:
+            steps = exits if self._has_acting_exit else []
+        else:
+            steps = [step for _, step in self._actions(block.code, flow, clause)]
+        return place_in(block.code, line_of(steps[0])) if steps else ""
 
     def _in_handlers(self, error: BaseException, *, counts_any_with: bool) -> Iterator[_Found]:
         """In the handlers that the error has passed, as far as they have run."""
@@ -69,6 +73,8 @@ class OwnCleanups:
             ends = {flow.steps[flow.index_at(each.offset)].offset for each in interruptions if each.code is code}
             counts_with = counts_any_with or not _CLOSERS.isdisjoint(code.co_names)
             for handler in flow.with_handlers(flow.index_at(offset))[1:]:
+                if Position(code, offset) in interruptions and flow.catches_only(handler, "Exception"):
+                    continue
                 for index in flow.reachable(handler, follows_exceptions=False):
                     if any(step.offset in ends for step in flow.statement(index)):
                         break
@@ -89,8 +95,9 @@ class OwnCleanups:
         if not flow.steps[index].opname.startswith(("CALL", "STORE_ATTR", "STORE_SUBSCR")):
             return False
         statement = flow.statement(index)
-        only_logs = any(step.argval in LOGGERS or step.opname == "RAISE_VARARGS" for step in statement)
-        if only_logs and self._acting.isdisjoint(_names_in(statement)):
+        names = _names_in(statement)
+        is_passive = not _PASSIVE.isdisjoint(names) or statement[-1].opname == "RAISE_VARARGS"
+        if is_passive and self._acting.isdisjoint(names):
             return False
         return bool(flow.running_handlers(index)) and flow.always_raises(index, is_uncaught=False)
 

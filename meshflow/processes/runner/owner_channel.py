@@ -15,7 +15,7 @@ from meshflow.errors import RequestFailed, UsageError
 from meshflow.packing.calls import Terminated
 from meshflow.pickling.run_data import RunData
 from meshflow.processes.runner.call_roles import place_of_call
-from meshflow.processes.runner.caller_termination import CallerTermination
+from meshflow.processes.runner.caller_termination import CallerTermination, exit_without_cleanup
 from meshflow.processes.runner.stuck_main_thread import interrupt_if_stuck
 from meshflow.protocol import wire
 from meshflow.protocol.call_facts import PastCall
@@ -53,6 +53,10 @@ class Interrupted(RunStopping, KeyboardInterrupt):
 
 class CallClient(Protocol):
     """How a caller reaches its run; see `TaskClient`."""
+
+    @property
+    def is_node_gone(self) -> bool:
+        """Whether the node of the task has died."""
 
     def ask_owner(self, action: str, request: bytes) -> bytes:
         """The encoded answer to a request of `protocol/task_calls.py`."""
@@ -99,7 +103,13 @@ class OwnerChannel:
         """The answer to a request."""
         if self.termination.has_begun and not self.termination.allows_calls():
             raise Terminated
-        answer = wire.decode(kind, self._client.ask_owner(action, wire.encode(request, is_sound=True)))
+        try:
+            encoded = self._client.ask_owner(action, wire.encode(request, is_sound=True))
+        except (RequestFailed, OSError):
+            if self._client.is_node_gone:  # The task starts again elsewhere, and must undo nothing.
+                exit_without_cleanup()
+            raise
+        answer = wire.decode(kind, encoded)
         if answer.is_ending:
             self._is_ending = True
         return answer

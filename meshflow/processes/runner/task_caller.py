@@ -166,9 +166,8 @@ class TaskCaller:
         if not self._ends.keeps_facts or frame is None:
             return False
         is_behind = self._replay is not None and self._replay.is_behind
-        is_deferred = (
-            is_in_call_code(frame) or is_behind or self._owner.refusal is not None
-        ) and not self._job.is_resumable
+        must_not_raise = is_in_call_code(frame) or is_behind or self._owner.refusal is not None
+        is_deferred = must_not_raise and not self._job.is_resumable
         self._owner.termination.begin(is_deferred=is_deferred)
         return is_deferred
 
@@ -264,6 +263,8 @@ class TaskCaller:
 
     def _pack(self, call: WiredCall, identity: Identity, fingerprints: Fingerprints, role: Role) -> StartCall:
         facts = self._describer.facts(call, role, self._now())
+        if role.has_handlers and self._with_effects and not call.is_wait and (blocks := self._checkpoint.blocks):
+            facts = replace(facts, own_cleanup=self._own_cleanups.place_in_blocks(blocks))
         return self._requests.request(call, identity, fingerprints, facts)
 
     def _find_or_start(
@@ -309,7 +310,7 @@ class TaskCaller:
 
     @cached_property
     def _own_cleanups(self) -> "OwnCleanups":
-        from meshflow.processes.runner.own_cleanup import OwnCleanups  # Few callers fail or restart.
+        from meshflow.processes.runner.own_cleanup import OwnCleanups  # Most callers do not need it.
 
         return OwnCleanups(self._describer.own_code)
 
