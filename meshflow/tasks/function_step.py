@@ -12,6 +12,7 @@ from meshflow.models.signal import TaskSignal
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import RETURNED, MultiTaskData
 from meshflow.tasks.options import StepOptions
+from meshflow.tasks.returned_paths import moved_paths
 from meshflow.tasks.signatures import (
     action_of,
     bind_call,
@@ -25,6 +26,7 @@ from meshflow.tasks.signatures import (
 from meshflow.tasks.step import Step
 from meshflow.tasks.step_log import printing_to
 from meshflow.tasks.step_rows import Rows, is_rows, join_rows
+from meshflow.volumes.places import folder_of
 
 
 class FunctionStep(Step):
@@ -108,7 +110,10 @@ class FunctionStep(Step):
         injected = {name: present[name] for name in injected_of(self._function)}
         with self._staged(data, files) as (folder, log), chdir(folder) if folder else nullcontext(), printing_to(log):
             action = action_of(self.name, self._function(*bound.args, **bound.kwargs, **injected))
-        data[RETURNED] = action.data[RETURNED]
+        returned = action.data[RETURNED]
+        if folder is not None and (top := folder_of(self._volume)) is not None:
+            returned = moved_paths(returned, str(folder), top)
+        data[RETURNED] = returned
         return Action(data, limit=action.limit)
 
     @property

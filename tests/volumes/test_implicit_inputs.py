@@ -331,6 +331,14 @@ def test_a_step_does_not_get_the_python_of_an_environment_without_its_packages(c
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", top / ".venv"], check=True)
     handle = run(client, top, step("prefix", ".venv/bin/python -V"))
     assert handle.wait(PATIENCE_S) is State.FAILED
+    assert "activate it" in handle.reason
+
+
+def test_a_function_returns_absolute_paths_of_the_project(client: Client, top: Path) -> None:
+    lines = ["@task(inputs=['data/a.csv'])", "def locate():", "    path = Path('data/a.csv').resolve()"]
+    lines += ["    return {'path': path, 'all': [str(path), 'other']}", "return locate()"]
+    path = top / "data/a.csv"
+    assert completed(run(client, top, *lines)).result() == {"path": path, "all": [str(path), "other"]}
 
 
 def test_the_dry_run_reports_a_missing_script(top: Path) -> None:
