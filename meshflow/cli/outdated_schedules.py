@@ -29,7 +29,7 @@ def note_outdated_schedules(client: "Session", record: RunRecord) -> None:
     """Print a note for each outdated schedule of this run's project."""
     with suppress(MeshflowError):  # The run was accepted, so its id must still be printed.
         for entry in schedules_in(client, with_known_folders(client, [record])[0].folders):
-            from meshflow.session.runs.saved_code import outdated_files  # Few projects have schedules.
+            from meshflow.client.schedule_files import outdated_files  # Few projects have schedules.
 
             note_outdated(entry.id, entry.name, outdated_files(client.mesh, entry))
 

@@ -21,10 +21,9 @@ from meshflow.models.nested_arguments import ChangedDefault, ConvertedValue, fla
 from meshflow.packing.submission import Submission
 from meshflow.protocol.graph import ArgumentSource, Submitted
 from meshflow.sources.script import current_folder
-from meshflow.tasks.step import Step, given_names
 
 _Keys = tuple[str, ...]
-_Layer = tuple[ArgumentSource, Mapping[str, Any] | None]
+Layer = tuple[ArgumentSource, Mapping[str, Any] | None]
 """A source with its current content; None: the old run has its values."""
 
 _MAX_LISTED = 8
@@ -33,7 +32,7 @@ _EMPTY_SECTION = "{}"
 """The digest of a section without keys, which overrides nothing."""
 
 
-def with_sources(submission: Submission, layers: Sequence[_Layer]) -> Submission:
+def with_sources(submission: Submission, layers: Sequence[Layer]) -> Submission:
     """The submission with the sources of its arguments, if one of them is a file.
 
     Raises:
@@ -46,29 +45,12 @@ def with_sources(submission: Submission, layers: Sequence[_Layer]) -> Submission
         source if content is None else source._replace(digests=tuple(_digests(content, submitted.given)))
         for source, content in layers
     ]
-    _refuse_missed_overrides(submission, sources)
+    for index, (source, (_, content)) in enumerate(zip(sources, layers, strict=True)):
+        if source.path and (overrides := _overrides(source, sources[index + 1 :])):
+            from meshflow.client.missed_overrides import check_overrides  # Few submissions need it.
+
+            check_overrides(submission, source.path, content, overrides)
     return submission.with_spec(argument_sources=tuple(sources))
-
-
-def _refuse_missed_overrides(submission: Submission, sources: Sequence[ArgumentSource]) -> None:
-    """A step that also gets the argument itself does not miss it."""
-    for index, source in enumerate(sources):
-        paths = [path for path in submission.readers if _includes(path, source.path)]
-        for step in [step for path in paths for step in submission.readers[path]]:
-            given = given_names(step) if isinstance(step, Step) else set()
-            missed = [keys for keys in _overrides(source, sources[index + 1 :]) if given.isdisjoint(keys)]
-            if missed:
-                raise UsageError(
-                    f"task {step.name!r} reads {source.path}, so it would miss the override of {'.'.join(missed[0])}; "
-                    "change the value in that file, or pass the value to the task"
-                )
-
-
-def _includes(path: str, file: str) -> bool:
-    """Whether a path of `Submission.readers` is this file, or an input folder above it."""
-    if path.endswith("/"):
-        return bool(file) and os.path.realpath(file).startswith(f"{os.path.realpath(path)}/")
-    return os.path.basename(path) == os.path.basename(file) and os.path.realpath(path) == os.path.realpath(file)
 
 
 def _overrides(file: ArgumentSource, later: Sequence[ArgumentSource]) -> list[_Keys]:
@@ -79,7 +61,16 @@ def _overrides(file: ArgumentSource, later: Sequence[ArgumentSource]) -> list[_K
     return [keys for keys, digest in changes if keys[0] in parameters and own.get(keys) != digest]
 
 
-def layers_of(arguments: Mapping[str, Any]) -> list[_Layer]:
+def is_edited(source: ArgumentSource, known: Collection[str]) -> bool:
+    """Whether the source is a file that has other values now. `known` has the names of the arguments of its run."""
+    try:
+        content = read_files([(source.name, source.path)]) if os.path.isfile(source.path) else None
+    except UsageError:
+        return True
+    return content is not None and dict(_digests(content, known)) != dict(source.digests)
+
+
+def layers_of(arguments: Mapping[str, Any]) -> list[Layer]:
     """The sources of the arguments of one command or call."""
     if not isinstance(arguments, CommandArguments):
         return [(ArgumentSource(), arguments)] if arguments else []

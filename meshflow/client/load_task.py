@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Any, cast
 
 from meshflow.client.load_checks import ReadCheck
+from meshflow.client.schedule_files import outdated_parameters
 from meshflow.core.upkeep.schedules import definitions_marker
 from meshflow.core.upkeep.watches import SHARED
 from meshflow.dependencies.observer import observer
@@ -162,6 +163,8 @@ class LoadTask(BaseTask, ABC):
     """The arguments that differ from run to run. They have their values while it runs."""
     _environments: Environments | None = None
     """Their files need not be on the nodes."""
+    _encoded_spec = b""
+    """That of the schedule, if it has parameter files."""
 
     def __init__(self, submission: Submission, recipe: Recipe, variables: Mapping[str, str | None], queue: str) -> None:
         super().__init__(LOADER, queue=queue)
@@ -169,6 +172,8 @@ class LoadTask(BaseTask, ABC):
         self._variables = dict(variables)
         self._folder = recipe.base_folder or current_folder()
         self._environments = submission.environments
+        if submission.spec.argument_sources:
+            self._encoded_spec = wire.encode(submission.spec)
 
     def run(
         self, data: MultiTaskData, store: DataStoreDocument, signal: TaskSignal, context: TaskContext, **kwargs: object
@@ -213,6 +218,8 @@ class LoadTask(BaseTask, ABC):
     def _note_outdated_code(self) -> None:
         with observer.paused():
             edited = edited_files(saved_files(self._saved_snapshot()))
+            if self._encoded_spec:
+                edited += outdated_parameters(wire.decode(WorkflowSpec, self._encoded_spec))
         for name in file_names(edited, self._folder):
             task_notes.add(Note(Topic.OUTDATED_CODE, name))
 

@@ -6,9 +6,10 @@ another revision (`services/watcher.py`).
 
 import os
 import time
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
+from meshflow.client.argument_sources import Layer, RetryArguments
 from meshflow.client.load_task import LoadTask
 from meshflow.client.reloading import tasks_of
 from meshflow.core.upkeep.watches import REPORT_S, STATUS
@@ -88,8 +89,20 @@ class ScheduleUpdate:
             raise UsageError(f"schedule {self._entry.id} was added in {folder}, which is not here; update it there")
         return folder
 
-    def arguments(self, deferred: Collection[str]) -> dict[str, Any]:
-        """The arguments that were given, except those that each run gets from its file."""
+    def arguments(self, deferred: Collection[str]) -> tuple[dict[str, Any], Sequence[Layer]]:
+        """The arguments with the current values of the parameter files, and their sources. Those that each run gets
+        from its file are left out.
+
+        Raises:
+            UsageError: an argument is gone, or a parameter file cannot be read.
+        """
+        saved, submitted = self._saved_arguments(deferred), self.spec.submitted
+        if submitted is None or not self.spec.argument_sources:
+            return saved, ()
+        current = RetryArguments(submitted._replace(given=tuple(saved)), self.spec.argument_sources, saved.get, {})
+        return current.given, current.layers
+
+    def _saved_arguments(self, deferred: Collection[str]) -> dict[str, Any]:
         given = self._entry.value.arguments if self.spec.submitted is None else self.spec.submitted.given
         arguments = {}
         for name in (each for each in given if each not in deferred):

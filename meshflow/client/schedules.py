@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any
 from meshflow.client.load_task import with_loader
 from meshflow.client.placeholders import as_arguments
 from meshflow.client.resolver import find_and_pack
+from meshflow.client.schedule_files import outdated_files
 from meshflow.client.watches import MAX_PARALLEL, QUIET_S, existing_runs, make_watch, row_names
 from meshflow.config.cron import CronCalendar, check_steps, find_zone
 from meshflow.config.durations import Duration
@@ -51,7 +52,7 @@ from meshflow.session.runs.folders import with_folders, with_loader_folders
 from meshflow.session.runs.gc import sweep
 from meshflow.session.runs.placement import check_placement, placed
 from meshflow.session.runs.project import with_project
-from meshflow.session.runs.saved_code import note_saved_files, outdated_files
+from meshflow.session.runs.saved_code import note_saved_files
 from meshflow.sources.script import current_folder
 from meshflow.views.references import Ambiguous, NotFound
 
@@ -292,7 +293,8 @@ class Schedules:
 
     def update(self, reference: str, workflow: "str | Path | Workflow | WorkflowFunction[...] | None" = None) -> Plan:
         """Give a schedule the current code of its workflow. It keeps its id, arguments, variables and options, and a
-        watch starts no runs for the files that it has seen. Runs that have started keep their code.
+        watch starts no runs for the files that it has seen. Its parameter files are read again. Runs that have started
+        keep their code.
 
         Args:
             workflow: The new version of the workflow; None: the script from which the schedule was added.
@@ -315,17 +317,20 @@ class Schedules:
 
     def _repacked(self, entry: Entry[Recurring], update: "ScheduleUpdate", workflow: "Reference") -> "Submission":
         """The workflow, packed with all that the schedule was added with."""
+        from meshflow.client.argument_sources import with_sources  # As in `update`.
+
         spec = update.spec
         watch = entry.value.schedule.watch
         placeholders = () if watch is None or watch.is_batched else row_names(watch)
         placement = spec.placement or Placement("")
         saved = update.variables()
         with working_in(update.folder()):
+            arguments, layers = update.arguments(placeholders)
             with replay_variables(saved), record_variable_reads() as variables:
                 packed = find_and_pack(
                     self._client,
                     workflow,
-                    update.arguments(placeholders),
+                    arguments,
                     queue=entry.value.queue,
                     keep_data=not spec.clear_data_store,
                     environment=spec.environment or None,
@@ -337,9 +342,8 @@ class Schedules:
                 raise UsageError(
                     f"{entry.name!r} no longer takes {placeholders[0]!r}; remove the watch, and add it again"
                 )
-            packed = packed.with_spec(argument_sources=spec.argument_sources)
             return self._with_loader(
-                packed,
+                with_sources(packed, layers),
                 placement.is_here,
                 placement.pool,
                 {**saved, **variables},

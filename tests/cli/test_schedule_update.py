@@ -205,3 +205,27 @@ def test_submit_shows_outdated_schedule_if_store_drops_folders(run, script, mesh
     id_ = add(run)
     edit(script)
     assert id_ in run("submit", "./flow.py").stderr
+
+
+@pytest.mark.parametrize("when", [("add", "0 6 * * *"), ("watch", "raw/$sample.txt")], ids=["times", "files"])
+def test_edited_parameter_file_outdates_schedule_and_update_reads_it(run, script, mesh, monkeypatch, when):
+    (params := script.with_name("conf.yaml")).write_text("count: 2\nmode: file\n")
+    id_ = add(run, *when, "./flow.py", "--params", "conf.yaml", "mode=typed")
+    params.write_text("count: 2  # A comment changes nothing.\nmode: file\n")
+    assert outdated(run) == []
+    monkeypatch.chdir("raw")
+    for text, count in (("count: 3\nmode: edited\n", 3), ("mode: edited\n", 1), ("count: 4\n", 4)):
+        params.write_text(text)
+        assert outdated(run) == [str(params)]
+        assert run("schedule", "update").stdout == f"{id_}\n"
+        assert kept(mesh)[0].arguments.items() >= {"count": count, "mode": "typed"}.items()
+        assert mesh.store.perform([GetField(id_, "data", "count")]) == [(True, count)]
+        assert outdated(run) == []
+
+    params.write_text("count: [")
+    assert outdated(run) == [str(params)]
+    assert run("schedule", "update").exit_code != 0
+    params.unlink()
+    assert outdated(run) == []
+    add(run, "update", id_)
+    assert kept(mesh)[0].arguments["count"] == 4

@@ -17,7 +17,7 @@ reduce = ShellTask(
 )
 
 @workflow(cache=True)
-def unedited():
+def unedited(width: int = 0):
     reduce.map(find_files("data/$name.txt"))
 """
 
@@ -27,7 +27,9 @@ def test_watch_notes_outdated_code_until_it_is_updated(calm: RealMesh, client, t
         (tmp_path / folder).mkdir()
     (tmp_path / "unedited.py").write_text(FLOW)
     (tmp_path / "scripts/reduce.sh").write_text("echo faulty")
-    added = calm.cli("schedule", "watch", "data/*.txt", "./unedited.py", "--quiet-for", "0.1", cwd=tmp_path)
+    (tmp_path / "conf.yaml").write_text("width: 1")
+    options = ("--quiet-for", "0.1", "--params", "conf.yaml")
+    added = calm.cli("schedule", "watch", "data/*.txt", "./unedited.py", *options, cwd=tmp_path)
     assert added.returncode == 0, added.stderr
     watch = added.stdout.strip()
 
@@ -43,9 +45,11 @@ def test_watch_notes_outdated_code_until_it_is_updated(calm: RealMesh, client, t
     try:
         assert deliver("a") == []
         (tmp_path / "scripts/reduce.sh").write_text("echo corrected")
-        assert deliver("b") == ["scripts/reduce.sh"]
+        (tmp_path / "conf.yaml").write_text("width: 2")
+        assert sorted(deliver("b")) == ["conf.yaml", "scripts/reduce.sh"]
         assert calm.cli("schedule", "update", cwd=tmp_path).stdout == f"{watch}\n"
         assert deliver("c") == []
+        assert client.run("unedited").record.arguments == {"width": 2}
         assert [each.read_text() for each in (tmp_path / "out").glob("*.txt")] == ["corrected\n"] * 3
         assert len(client.runs(workflow="unedited")) == 3
     finally:

@@ -229,8 +229,8 @@ def list_(output: str) -> None:
 def update(reference: str | None, workflow: str | None, yes: bool) -> None:
     """Give a schedule the current code. Without SCHEDULE: all outdated ones of this project.
 
-    It keeps its id, arguments, variables and options, and a watch repeats no file. WORKFLOW is only needed if the
-    schedule was not added from a script, or the script has moved. Prints the ids.
+    It keeps its id, typed arguments, variables and options, and a watch repeats no file. Its --params files are read
+    again. WORKFLOW is only needed if the schedule was not added from a script, or the script has moved. Prints the ids.
     """
     with open_client() as client:
         references = _outdated_in_project(client) if reference is None else [reference]
@@ -241,8 +241,8 @@ def update(reference: str | None, workflow: str | None, yes: bool) -> None:
 
 
 def _outdated_in_project(client: "Client") -> list[str]:
+    from meshflow.client.schedule_files import outdated_files
     from meshflow.session.runs.project_runs import enclosing_folders
-    from meshflow.session.runs.saved_code import outdated_files
 
     entries = next(filter(None, (schedules_in(client, [folder]) for folder in enclosing_folders())), [])
     own = [entry for entry in entries if matches_user(entry.value.user, selected_user())]

@@ -29,7 +29,7 @@ def saved_files(snapshot: Snapshot | None) -> dict[str, str]:
 
 
 def note_saved_files(schedule: RunId, snapshot: Snapshot | None) -> PutBlob:
-    """The request that stores what `outdated_files` compares."""
+    """The request that stores what `outdated_code` compares."""
     pairs = [[os.fsencode(path), digest] for path, digest in saved_files(snapshot).items()]
     return PutBlob(schedule, SAVED_FILES, wire.encode_value(pairs))
 
@@ -44,7 +44,7 @@ def edited_files(digests: Mapping[str, str]) -> tuple[str, ...]:
     return tuple(sorted(edited))
 
 
-def outdated_files(mesh: Mesh, entry: Entry[Recurring]) -> tuple[str, ...]:
+def outdated_code(mesh: Mesh, entry: Entry[Recurring]) -> tuple[str, ...]:
     """The files that were edited since a schedule has saved them."""
     (blob,) = mesh.perform([GetBlob(entry.id, SAVED_FILES)])
     if not isinstance(blob, bytes):
