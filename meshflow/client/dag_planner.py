@@ -8,8 +8,10 @@ Invariants:
 2. To adopt, tasks without files are called if a step waits for them, because they make its rows and values.
 """
 
+import os
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from functools import cache
 from typing import Any
 
@@ -32,10 +34,12 @@ from meshflow.protocol.jobs import SingleJob
 from meshflow.protocol.messages import Finished
 from meshflow.protocol.records import Temporary, Value
 from meshflow.protocol.structs import replace
+from meshflow.sources.script import current_folder
 from meshflow.store.memory import MemoryStore
 from meshflow.tasks.asked_rows import fits, own_rows, values_of, wanted_values
 from meshflow.tasks.builtin_step import BuiltinStep
 from meshflow.tasks.foresight import PLACEHOLDER
+from meshflow.tasks.started_scripts import missing_script
 from meshflow.tasks.step import Step
 from meshflow.tasks.table_task import TableTask
 from meshflow.views.plan import PlannedTask, Prospect, step_names
@@ -66,6 +70,8 @@ class DagPlanner:
         """The instances whose foreseen rows `only` does not ask for."""
         self._foreseen: dict[int, list[dict[str, Any]]] = {}
         """The rows of each map, if only some are asked for."""
+        self._without_commands: set[str] = set()
+        """The names of tasks that are no steps. There may be a million calls of each, which are not loaded."""
         self._joins: list[int] = []
         self._searches = [
             at for at, each in enumerate(self._fold.tasks.shapes) if each.always and self._fold.is_search(at)
@@ -155,6 +161,7 @@ class DagPlanner:
     def _planned(self, task: int, step: str) -> Iterator[PlannedTask]:
         fold, labels = self._fold, self._labels.get(task)
         awaited, gone = cache(lambda: self._awaited(task)), cache(lambda: self._gone_outputs(task))
+        missing = cache(lambda: self._missing_script(task, step))
         for index, each in enumerate(fold.instances(task) or (task,)):
             if each not in self._findings and fold.states[each].is_final:
                 continue
@@ -162,11 +169,30 @@ class DagPlanner:
             if fold.tasks.shapes[each].is_builtin and prospect is not Prospect.FAIL:
                 continue
             name, label = fold.tasks.names[each], labels[index] if labels else ""
+            remark = ""
+            if prospect in (Prospect.RUN, Prospect.MAY_RUN) and (script := missing()):
+                if each in self._findings:
+                    prospect = Prospect.FAIL
+                    why = f"task {step!r} starts the script {script!r}, which the project does not have"
+                else:  # An earlier task may make it.
+                    remark = f"; the project does not have its script {script!r} yet"
             if fold.tasks.shapes[each].splits is None and (task, index) not in self._placeholders:
-                yield PlannedTask(self._dag, step, name, prospect, why, label)
+                yield PlannedTask(self._dag, step, name, prospect, why + remark, label)
             else:
                 why += "" if each in self._findings else f", so its rows are not known yet{gone()}"
-                yield PlannedTask(self._dag, step, name, prospect, why, label, has_rows=True)
+                yield PlannedTask(self._dag, step, name, prospect, why + remark, label, has_rows=True)
+
+    def _missing_script(self, task: int, name: str) -> str:
+        if self.rows is not None or name in self._without_commands:
+            return ""
+        bundle, step = self._bundle(task), None
+        with suppress(MeshflowError):  # It may need packages that only the nodes have.
+            step = bundle.task(self._fold.tasks.names[task], True)
+        if not isinstance(step, Step):
+            self._without_commands.add(name)
+            return ""
+        folders = [bundle.folder or current_folder(), os.path.dirname(self._submission.source)]
+        return missing_script(step, self._submission.arguments, folders)
 
     def _gone_outputs(self, task: int) -> str:
         if self.rows is not None or not self._fold.tasks.shapes[task].has_files:
