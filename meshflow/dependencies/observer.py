@@ -27,7 +27,7 @@ from pathlib import PurePath
 from types import CodeType, FrameType, FunctionType
 from typing import Any
 
-from meshflow.dependencies import file_events, frames, modules, shell_variables, states
+from meshflow.dependencies import file_events, frames, modules, shell_settings, shell_variables, states
 from meshflow.dependencies.compiled import CompiledPackages
 from meshflow.dependencies.deferred_paths import CallSite, PathsByFolder
 from meshflow.dependencies.environment import is_of_host, variable_dependency
@@ -167,6 +167,7 @@ class Observer:
         for name in ("expanduser", "abspath"):
             setattr(posixpath, name, self._wrap_path_function(getattr(posixpath, name), is_conversion=True))
         once_imported("h5py", partial(wrap, path="Group.__getitem__", after=self._on_hdf5))
+        once_imported("pydantic_settings", partial(shell_variables.watch_pydantic_settings, self.record_variable))
         posixpath.join = self._wrap_path_function(posixpath.join)
         for name in ("__str__", "__fspath__"):
             setattr(PurePath, name, self._wrap_path_function(getattr(PurePath, name)))
@@ -736,8 +737,9 @@ class Observer:
         file_events.on_command(recording, frame, program, arguments, folder, variables)
         if file_events.is_of_task(frame):
             words = [arguments] if isinstance(arguments, str | bytes | PurePath) else arguments
-            given = () if variables is None else variables_of(variables)
-            shell_variables.note_command([*map(os.fsdecode, words)], _code_since(recording, count), given)
+            given = {} if variables is None else variables_of(variables)
+            for note in (shell_variables.note_command, shell_settings.note_command):
+                note([*map(os.fsdecode, words)], _code_since(recording, count), given)
 
     def _on_hdf5(self, item: Any, *_: object) -> None:
         """A link or a virtual dataset may lead to another file."""

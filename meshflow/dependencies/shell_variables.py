@@ -2,14 +2,17 @@
 
 import os
 import re
-from collections.abc import Container, Iterable, Sequence
-from functools import lru_cache
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+from contextlib import suppress
+from functools import lru_cache, partial
+from typing import Any
 
 from meshflow.dependencies.environment import is_of_host, variable_state
 from meshflow.dependencies.named_files import read_text
 from meshflow.dependencies.paths import WORKING_FOLDER, dependency_name
 from meshflow.interpreter import misfit, submitter_shell
 from meshflow.interpreter.process_environment import environment, initial_environment
+from meshflow.interpreter.wrapping import wrap
 from meshflow.models import task_notes
 from meshflow.protocol.dependencies import ABSENT, Dependency
 from meshflow.protocol.outcomes import Note, Topic
@@ -23,6 +26,9 @@ _ASSIGNMENT = re.compile(r"""\b(\w+)=(?!\S*\$\{?\1\b)|\b(?:for|read(?: -r)?) (\w
 _SHELL_SCRIPT = re.compile(r"#!.*\b(?:ba|da|z|k)?sh\b")
 
 _REMOVED_IN_ENVIRONMENTS = ("PYTHONPATH", "PYTHONHOME")
+
+_MAX_NESTING = 4
+"""A model of settings may contain itself."""
 
 
 def note_read(name: str) -> None:
@@ -57,6 +63,27 @@ def note_command(words: Sequence[str], code: Iterable[str], given: Container[str
             note_read(name)
         elif _is_expected(name):
             task_notes.add(Note(Topic.SHELL_VARIABLE, f"{name} (missing in inherit=)", step=name))
+
+
+def watch_pydantic_settings(record: Callable[[str], None], module: object) -> None:
+    """Give `record` the names that this library looks for. It searches a copy of the environment, which is not
+    observed."""
+    wrap(module, "EnvSettingsSource.get_field_value", after=partial(_record_field, record))
+
+
+def _record_field(record: Callable[[str], None], _value: object, source: Any, field: Any, field_name: str) -> None:
+    with suppress(AttributeError, TypeError, ValueError):  # Another version has other internals.
+        for _, variable, _ in source._extract_field_info(field, field_name):
+            for name in _with_nested_names(variable, field, source.env_nested_delimiter):
+                for spelling in (name,) if source.case_sensitive else (name.upper(), name.lower()):
+                    record(spelling)
+
+
+def _with_nested_names(name: str, field: Any, delimiter: str | None, depth: int = 0) -> Iterator[str]:
+    yield name
+    if delimiter and depth < _MAX_NESTING:
+        for key, inner in getattr(field.annotation, "model_fields", {}).items():
+            yield from _with_nested_names(f"{name}{delimiter}{key}", inner, delimiter, depth + 1)
 
 
 def failure_remark() -> str:

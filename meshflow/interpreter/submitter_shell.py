@@ -10,6 +10,9 @@ import _locale
 import os
 import re
 import sys
+import time
+from collections.abc import Mapping
+from contextlib import suppress
 from functools import cache, lru_cache
 from zlib import crc32
 
@@ -22,6 +25,8 @@ _CATEGORIES = "ALL CTYPE COLLATE MESSAGES MONETARY NUMERIC TIME ADDRESS IDENTIFI
 LOCALE_VARIABLES = ("LANG", *(f"LC_{each}" for each in _CATEGORIES.split()))
 
 _LOCALE_KEYS = tuple(map(str.encode, LOCALE_VARIABLES))
+_DECISIVE_CATEGORIES = (b"LC_CTYPE", b"LC_COLLATE", b"LC_NUMERIC", b"LC_TIME")
+"""These change the results of common programs."""
 _PATH = b"PATH"
 _LANG = b"LANG"
 _CTYPE = b"LC_CTYPE"
@@ -47,13 +52,36 @@ def describe() -> Shell | None:
 def _describe(items: tuple[tuple[bytes, bytes], ...]) -> Shell:
     variables = dict(items)
     path = variables.get(_PATH, b"")
+    folders = [*dict.fromkeys(map(os.path.realpath, path.split(os.pathsep.encode())))]
     return Shell(
         names=b"".join(sorted(_checksum(name) for name in variables if not _is_incidental(name))),
         path=_checksum(path),
         is_activated=not IS_WINDOWS and _leads_to_own_python(os.fsdecode(path)),
         locale={name: variables[name] for name in _LOCALE_KEYS if variables.get(name)},
         is_coerced=variables.get(_CTYPE) == _COERCED != initial_environment().get(_CTYPE),
+        zone=_zone() if b"TZ" in variables else b"",
+        folders=b"".join([crc32(each).to_bytes(_CHECKSUM_BYTES) for each in folders]),
+        hidden=b"".join([crc32(each).to_bytes(_CHECKSUM_BYTES) for each in _hidden_programs(folders)]),
     )
+
+
+def _zone() -> bytes:
+    return _checksum(b"%d %d" % (time.timezone, time.altzone))
+
+
+def _hidden_programs(folders: list[bytes]) -> list[bytes]:
+    """The paths in these folders for whose names an earlier folder has another program."""
+    hidden, listings = [], dict[bytes, set[bytes]]()
+    for folder in folders:
+        with suppress(OSError):
+            names = {*os.listdir(folder)}
+            for earlier, earlier_names in listings.items():
+                for name in names & earlier_names:
+                    first, path = os.path.join(earlier, name), os.path.join(folder, name)
+                    if os.access(first, os.X_OK) and os.path.exists(path) and not os.path.samefile(first, path):
+                        hidden.append(path)
+            listings[folder] = names
+    return sorted({*hidden})
 
 
 def _checksum(text: bytes) -> bytes:
@@ -83,12 +111,52 @@ def has_variable(profile: bytes, name: str) -> bool:
 
 
 @lru_cache(maxsize=4)
-def locale_variables(profile: bytes) -> tuple[str, ...]:
-    """The names of those that a command would get in the shell of this profile."""
+def shared_variables(profile: bytes) -> tuple[str, ...]:
+    """The names of the variables for the locale and the time zone that a command would get in the shell of this
+    profile."""
     shell = profile_of(profile).shell
     if shell is None:
         return ()
-    return tuple(name.decode() for name in shell.locale if name != _CTYPE or not shell.is_coerced)
+    names = tuple(name.decode() for name in shell.locale if name != _CTYPE or not shell.is_coerced)
+    return (*names, "TZ") if shell.zone else names
+
+
+def has_other_zone(shell: Shell) -> bool:
+    """Whether the `TZ` of the shell gives other local times than this process has."""
+    return shell.zone not in (b"", _zone())
+
+
+def missed_locales(shell: Shell, variables: Mapping[bytes, bytes]) -> list[str]:
+    """The names of the shell's variables that choose another locale than a command with these variables has."""
+    of_shell = {name: text for name, text in shell.locale.items() if name != _CTYPE or not shell.is_coerced}
+    missed = set[str]()
+    for category in _DECISIVE_CATEGORIES:
+        name, wanted = _locale_in(of_shell, category)
+        if name and wanted != _locale_in(variables, category)[1]:
+            missed.add(name.decode())
+    return sorted(missed)
+
+
+def _locale_in(variables: Mapping[bytes, bytes], category: bytes) -> tuple[bytes, bytes]:
+    """The variable that decides a category, if any, and its locale in one spelling."""
+    for name in (b"LC_ALL", category, _LANG):
+        if name in variables:
+            return name, variables[name].lower().replace(b"-", b"").replace(b"posix", b"c")
+    return b"", b"c"
+
+
+@lru_cache(maxsize=256)
+def is_other_program(profile: bytes, path: str, search_path: str) -> bool:
+    """Whether this program is from a folder in `search_path`, and the shell of the profile would not start it by its
+    name. The programs beside this Python stand for those beside the submitter's."""
+    shell, (folder, name) = profile_of(profile).shell, os.path.split(path)
+    if shell is None or not shell.folders or _checksum(os.fsencode(search_path)) == shell.path:
+        return False
+    real = os.path.realpath(folder)
+    if real not in map(os.path.realpath, search_path.split(os.pathsep)) or _is_own_folder(real):
+        return False
+    is_searched = _checksum(os.fsencode(real)) in _CHECKSUMS.findall(shell.folders)
+    return not is_searched or _checksum(os.fsencode(os.path.join(real, name))) in _CHECKSUMS.findall(shell.hidden)
 
 
 def adopt(encoded: bytes) -> None:

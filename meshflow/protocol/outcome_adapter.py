@@ -60,6 +60,7 @@ _NOTE_STARTS = {
     Topic.PROJECT_COPY: "note: hosts have another folder at the project's path: ",
     Topic.MISSED_FILE: "note: steps have not got files that the project has: ",
     Topic.SHELL_VARIABLE: "note: tasks have read variables that only the submitter's shell has: ",
+    Topic.SHELL_SETTING: "note: tasks have run with other settings than the submitter's shell: ",
     Topic.OUTDATED_CODE: "note: a schedule has run with outdated code: ",
     Topic.OWN_COPY: "note: tasks have used the project's path on the own disks of other hosts: ",
     Topic.REPLACED_HOST: "note: tasks have used the folder of a renamed or replaced host: ",

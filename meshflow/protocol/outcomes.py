@@ -159,6 +159,7 @@ class Topic(Enum):
     PROJECT_COPY = "project_copy"
     MISSED_FILE = "missed_file"
     SHELL_VARIABLE = "shell_variable"
+    SHELL_SETTING = "shell_setting"
     OUTDATED_CODE = "outdated_code"
     VERSIONS = "versions"
     UNDECLARED = "undeclared"

@@ -55,6 +55,12 @@ class Shell(Struct):
     """LANG, and the variables for the categories of a locale."""
     is_coerced: bool
     """Whether LC_CTYPE was set by Python, and not by the shell."""
+    zone: bytes = b""
+    """The checksum of its offsets from UTC; empty: it has no TZ."""
+    folders: bytes = b""
+    """The checksums of the real paths of the folders in its PATH; empty: they are unknown."""
+    hidden: bytes = b""
+    """The same for the programs there for whose names it finds others first."""
 
 
 class Profile(Struct):

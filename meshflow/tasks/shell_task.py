@@ -13,7 +13,7 @@ from functools import lru_cache, partial
 from pathlib import Path
 from typing import Unpack
 
-from meshflow.dependencies import shell_variables
+from meshflow.dependencies import shell_settings, shell_variables
 from meshflow.dependencies.environment import is_of_host
 from meshflow.dependencies.observer import observer
 from meshflow.errors import WorkflowError
@@ -21,7 +21,7 @@ from meshflow.fingerprints.reach import Reach
 from meshflow.interpreter import misfit
 from meshflow.interpreter.misfit import python_for_programs
 from meshflow.interpreter.process_environment import environment, pinned_variables
-from meshflow.interpreter.submitter_shell import LOCALE_VARIABLES, locale_variables
+from meshflow.interpreter.submitter_shell import LOCALE_VARIABLES, shared_variables
 from meshflow.protocol.profile import ACTIVATED
 from meshflow.sources import importer
 from meshflow.system.host_resources import THREAD_VARIABLES
@@ -32,7 +32,7 @@ from meshflow.tasks.options import StepOptions
 
 INHERITED = ("PATH", "HOME", "LANG", "TMPDIR")
 """The variables that commands get from the environment of their node: enough to find programs and to write files, and
-no secrets. They always get those for their threads, devices and locale too."""
+no secrets. They always get those for their threads, devices, locale and time zone too."""
 
 _OF_SRUN = ("SLURM_OVERLAP", "SLURM_JOB_ID", "SLURM_CONF", "SLURM_CONF_SERVER")
 """With these, `srun` stays in a job that has set the first. With more, `mpirun` would see room for one process."""
@@ -113,7 +113,7 @@ class ShellTask(CommandStep):
             return None
         used = self.value_names
         # See `_executing`.
-        names = {*THREAD_VARIABLES, *INHERITED, *LOCALE_VARIABLES, *self._inherit, *_OF_SRUN} - self._env.keys()
+        names = {*THREAD_VARIABLES, *INHERITED, *LOCALE_VARIABLES, "TZ", *self._inherit, *_OF_SRUN} - self._env.keys()
         if "java" in used:
             names.add("JAVA_HOME")
         return Reach(names.__contains__, not self.has_files and not os.path.isabs(self._cwd or ""), "python" in used)
@@ -132,7 +132,7 @@ class ShellTask(CommandStep):
         return nullcontext(partial(self._execute, cwd, env, stop))
 
     def _command_env(self) -> dict[str, str]:
-        inherited = (*pinned_variables, *locale_variables(misfit.profile), *self._inherit)
+        inherited = (*pinned_variables, *shared_variables(misfit.profile), *self._inherit)
         env = _variables_of_node(inherited, *environment().items()) | self._env
         return env if importer.active is None else env | importer.active.with_local_paths(env)
 
@@ -143,6 +143,7 @@ class ShellTask(CommandStep):
         code = () if observer.is_tracing else observer.record_command(words, cwd or ".", env or os.environ)
         with observer.paused():
             shell_variables.note_command(words, code, {*env, *self._inherit}, is_step=True)
+            shell_settings.note_command(words, code, env)
         try:
             with nullcontext() if observer.is_tracing else observer.paused():
                 group = running(command, stdout=out, stderr=err, cwd=cwd, env=env)

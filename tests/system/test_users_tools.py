@@ -223,3 +223,63 @@ def test_a_project_has_its_own_package(shell):
     finally:
         shell.type(f"meshflow schedule remove {schedule}")
     assert shell.read("script.txt") == "43 True\n"
+
+
+OTHER = "other settings than the submitter's shell"
+
+
+def test_under_run_a_step_has_the_time_zone_of_the_shell(shell):
+    shell.variables["TZ"] = "XXX-5:17"
+    shell.flow('ShellTask("step", "date +%z > zone.txt", outputs=["zone.txt"])()')
+    assert "note:" not in shell.type("meshflow run flow.py")
+    assert shell.read("zone.txt") == "+0517\n"
+
+
+def test_a_run_names_a_time_zone_that_its_tasks_lack(shell, bare):
+    shell.variables["TZ"] = "HUNTER-5:17"
+    shell.flow("task(abs)(1)")
+    assert f"{OTHER}: TZ;" in shell.submit()
+    assert not any(b"HUNTER" in path.read_bytes() for path in bare.folder.rglob("*") if path.is_file())
+    shell.flow('ShellTask("step", "date +%z > zone.txt", outputs=["zone.txt"])()', "os.environ['TZ'] = 'XXX-5:17'")
+    assert OTHER not in shell.submit()
+    assert shell.read("zone.txt") == "+0517\n"
+
+
+@pytest.mark.parametrize(
+    "start", ['ShellTask("step", COMMAND)()', "task(lambda: subprocess.getoutput(COMMAND))()"], ids=["step", "task"]
+)
+def test_a_run_names_a_program_that_is_another_in_the_shell(shell, start):
+    shell.write("bin/tac", "#!/bin/sh\necho mine")
+    (shell.folder / "bin/tac").chmod(0o755)
+    shell.variables["PATH"] = f"{shell.folder}/bin:{shell.variables['PATH']}"
+    shell.flow(start, "COMMAND = 'python -V | tac | sort'")
+    assert f"{OTHER}: the program /usr/bin/tac;" in shell.submit()
+    assert OTHER not in shell.type("meshflow run flow.py")
+    shell.flow(start, "COMMAND = 'python -V | /usr/bin/tac | sort'")
+    assert OTHER not in shell.submit()
+
+
+SETTINGS = """
+@task(cache=True)
+def gain():
+    from pydantic import BaseModel
+    from pydantic_settings import BaseSettings
+    class Detector(BaseModel):
+        bias: int = 1
+    class Settings(BaseSettings, env_prefix="my_", env_nested_delimiter="__"):
+        gain: int = 1
+        unset: int = 1
+        detector: Detector = Detector()
+    return f"gain {Settings().gain}"
+"""
+
+
+def test_a_run_names_the_variables_of_pydantic_settings(shell):
+    pytest.importorskip("pydantic_settings")
+    shell.variables |= {"MY_GAIN": "7", "MY_DETECTOR__BIAS": "2", "MY_OTHER": "1"}
+    shell.flow("return gain()", SETTINGS)
+    assert f"{NOTE}: MY_DETECTOR__BIAS and MY_GAIN;" in shell.submit()
+    for gain in "78":
+        shell.variables["MY_GAIN"] = gain
+        assert f"gain {gain}" in (text := shell.type("meshflow run flow.py"))
+        assert NOTE not in text

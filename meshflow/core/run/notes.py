@@ -126,6 +126,10 @@ WORDINGS = {
         "tasks have read variables that only the submitter's shell has: ",
         "pass them as arguments, read them at the top of the script, or set them for the nodes",
     ),
+    Topic.SHELL_SETTING: Wording(
+        "tasks have run with other settings than the submitter's shell: ",
+        "set such variables at the top of the script, name programs by their paths, or start the nodes in that shell",
+    ),
     Topic.OUTDATED_CODE: Wording("a schedule has run with outdated code: ", "update it with meshflow schedule update"),
     Topic.OWN_COPY: Wording(
         "tasks have used the project's path on the own disks of other hosts: ",

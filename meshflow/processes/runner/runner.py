@@ -33,6 +33,7 @@ from meshflow.attempts import pipeline
 from meshflow.attempts.attempt import AttemptEnd, TaskAttempt
 from meshflow.core import spans
 from meshflow.dependencies.observer import observer
+from meshflow.dependencies.shell_settings import note_time_zone
 from meshflow.ids import RunId, dag_run_name, workflow_of
 from meshflow.interpreter import misfit, submitter_shell
 from meshflow.models import calling, task_context, task_notes
@@ -244,6 +245,8 @@ class TaskRunner:
         if isinstance(job, DagJob):
             observer.listen()
             observer.enter_run(job.attempt.run)
+            if not job.directives.is_probe:
+                note_time_zone(job.profile, job.attempt.run)
         match job:
             case TaskJob() | InstanceJob() if job.directives.is_unbuilt:
                 end = self._run_unbuilt(job, number, files)
