@@ -48,8 +48,8 @@ def check_overrides(
         places.append("an argument")
     if places:
         _log.warning(
-            "%s names %s, and code that reads this file misses the override of %s; change the value in that file, or "
-            "use the argument of the workflow",
+            "note: %s names %s, and code that reads this file misses the override of %s; change the value in that "
+            "file, or use the argument of the workflow",
             *(places[0], _short_name(file), ", ".join(dict.fromkeys(map(".".join, changed)))),
         )
 
