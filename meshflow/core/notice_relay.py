@@ -14,11 +14,14 @@ from meshflow.ids import NO_NODE, NodeId, RunId
 from meshflow.protocol.client_messages import NoticeAck, RelayedNotice
 from meshflow.protocol.effects import Send
 from meshflow.protocol.member import Member
+from meshflow.protocol.records import State
 from meshflow.protocol.structs import Struct
 
 _MAX_NOTICES = 1000
 _MAX_ROUNDS = 3600
 """A notice waits this long for a node with recipients to come back."""
+_START_ROUNDS = 600
+"""For so long, a new node expects a node with recipients that it has not met, as after a power cut."""
 
 
 class _Pending(Struct, frozen=False):
@@ -43,11 +46,15 @@ class NoticeRelay:
         self._membership = membership
         self._pending: dict[RunId, _Pending] = {}
         self._accepted: Recent[RunId, None] = Recent(_MAX_NOTICES)
+        self._rounds = 0
 
     def is_wanted_elsewhere(self, state: str) -> bool:
         """Whether only other nodes report this state. They may be restarting."""
         membership = self._membership
-        return state not in membership.me.notified_states and bool(notifier_among(membership.members.values(), state))
+        if state in membership.me.notified_states:
+            return False
+        may_be_unknown = state == State.FAILED.value and self._rounds < _START_ROUNDS
+        return may_be_unknown or bool(notifier_among(membership.members.values(), state))
 
     def relay(self, message: RelayedNotice, state: str) -> list[Send]:
         """A run of this node has ended in a state that `is_wanted_elsewhere`."""
@@ -68,6 +75,9 @@ class NoticeRelay:
 
     def poll(self) -> list[Send]:
         """Repeat the unconfirmed notices; to be called once a second."""
+        self._rounds += 1
+        if self._rounds == _START_ROUNDS:
+            self._pending = {run: each for run, each in self._pending.items() if self.is_wanted_elsewhere(each.state)}
         self._pending = {run: each for run, each in self._pending.items() if each.rounds < _MAX_ROUNDS}
         return [send for each in self._pending.values() for send in self._send(each)]
 

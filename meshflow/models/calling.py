@@ -49,6 +49,9 @@ task_codes: "WeakSet[CodeType]" = WeakSet()
 make_inline_caller: Callable[[], Caller] | None = None
 """For `is_under_test`. `tasks/` sets it."""
 
+inline_globals: dict[str, Any] | None = None
+"""Those of the module that has entered `inline`, whose top may call tasks too."""
+
 _lock = threading.Lock()
 
 
@@ -111,7 +114,7 @@ def _running_code() -> Iterator[CodeType]:
 
 def _is_in_task(frame: FrameType) -> bool:
     """The top of a module that a task imports may call a workflow function for its `Dag`."""
-    return current_wiring() is None and frame.f_code.co_name != "<module>"
+    return current_wiring() is None and (frame.f_code.co_name != "<module>" or frame.f_globals is inline_globals)
 
 
 def _own_caller() -> Caller:

@@ -2,6 +2,7 @@
 
 import asyncio
 import inspect
+import sys
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -43,14 +44,15 @@ def inline(answers: Mapping[str, Sequence[object]] | None = None) -> Iterator[No
     Raises:
         UsageError: an answer is not in a list.
     """
-    before = calling.make_caller, calling.caller
+    before = calling.make_caller, calling.caller, calling.inline_globals
     caller = InlineCaller(answers or {})
     calling.make_caller = lambda: caller
     calling.caller = caller
+    calling.inline_globals = sys._getframe(2).f_globals  # Above `__enter__`.
     try:
         yield
     finally:
-        calling.make_caller, calling.caller = before
+        calling.make_caller, calling.caller, calling.inline_globals = before
 
 
 class _FinishedCall:

@@ -2,6 +2,8 @@
 
 from types import SimpleNamespace
 
+import pytest
+
 from meshflow.core.notice_relay import NoticeRelay
 from meshflow.protocol.client_messages import RelayedNotice
 from meshflow.protocol.effects import Send
@@ -39,3 +41,16 @@ def test_a_notice_waits_for_a_node_and_stays_with_it_while_it_lives():
         assert owner.poll() == [Send(BOB, NOTICE)]
     living.remove(BOB)
     assert owner.poll() == [Send(ANN, NOTICE)]
+
+
+@pytest.mark.parametrize(("late_s", "is_sent"), [(100, True), (700, False)])
+def test_a_new_node_keeps_failures_for_a_notifier_that_starts_later(late_s, is_sent):
+    known = {ME: MEMBERS[ME]}
+    owner = NoticeRelay(SimpleNamespace(me=MEMBERS[ME], members=known, nodes=lambda: [*known.values()]))
+    assert owner.is_wanted_elsewhere("failed")
+    owner.relay(NOTICE, "failed")
+    for _ in range(late_s):
+        assert owner.poll() == []
+    assert owner.is_wanted_elsewhere("failed") == is_sent
+    known[ANN] = MEMBERS[ANN]
+    assert owner.poll() == [Send(ANN, NOTICE)] * is_sent

@@ -105,3 +105,23 @@ def test_a_failure_that_its_caller_has_not_read_fails_it_as_on_a_mesh(use):
 
     with meshflow.inline(), contextlib.nullcontext() if use else pytest.raises(TaskFailed, match="'fail' has failed"):
         assert caller().result() == 1
+
+
+def test_the_top_of_a_script_may_call_inline():
+    script = """
+import meshflow
+
+@meshflow.task
+def double(x):
+    return 2 * x
+
+@meshflow.workflow
+def main(x: int):
+    return double(x)
+
+with meshflow.inline():
+    results = double(1).result(), main(2).result()
+"""
+    names = {"__name__": "script"}
+    exec(script, names)
+    assert names["results"] == (2, 4)
