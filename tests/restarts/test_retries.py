@@ -356,6 +356,11 @@ def check(folder):
         return False
     return True
 
+@contextlib.contextmanager
+def guard(folder):
+    try: yield
+    finally: close(folder)
+
 def twice(x):
     return 2 * abs(x)
 
@@ -372,10 +377,10 @@ def inner(folder):
     finally: close(folder)
 
 async def guarded(folder):
-    async def guard():
+    async def watch():
         try: await asyncio.Event().wait()
         finally: close(folder)
-    watching = asyncio.create_task(guard())
+    watching = asyncio.create_task(watch())
     await asyncio.sleep(0)
     await glitch_once(folder)
 
@@ -416,7 +421,9 @@ OPEN = "act(folder, 'open').result()\n    "
         (OPEN + "inner(folder).result()", True),
         ("with Shutter(folder): act(folder, 'open').result(); expose(folder)", True),
         (OPEN + "asyncio.run(guarded(folder))", True),
-        (OPEN + "try: expose(folder)\n    finally: print(twice(1))", False),
+        (OPEN + "try: expose(folder)\n    finally: print(twice(1))", True),
+        ("with guard(folder): act(folder, 'open').result(); expose(folder)", True),
+        (OPEN + "try: expose(folder)\n    finally: sys.stdout.flush()", False),
         (OPEN + "try: expose(folder)\n    except Declined as error: error.add_note('x'); raise", False),
         (OPEN + "if is_first(folder): raise OSError\n    close(folder)", False),
         ("close(folder)\n    " + OPEN + "if is_first(folder): raise OSError", False),
@@ -445,6 +452,7 @@ def test_a_cleanup_without_a_call_is_reported(story, retries, body, is_reported)
     story.start(OWN_CLEANUP.format(retries=retries, body=body))
     assert story.finish() is (State.COMPLETED if retries else State.FAILED)
     assert ("may have cleaned up in its own code" in story.warnings) == is_reported
+    assert ("of flow.py" in story.warnings) == is_reported
     assert story.effects.count("open") <= 1
     if not retries:
         assert any("in its own code" in doubt for doubt in story.run.plan_retry().doubts) == is_reported

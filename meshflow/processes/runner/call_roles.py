@@ -60,7 +60,8 @@ class Checkpoint(NamedTuple):
 
     stack: Sequence[Position] = ()
     """From the innermost frame."""
-    is_failure: bool = False
+    failed: str = ""
+    """The key of that call; empty: it has made one."""
     is_raised: bool = False
     """Whether the failure was raised there."""
 
@@ -70,11 +71,9 @@ class Checkpoint(NamedTuple):
         return [Block(code, handler) for code, offset in self.stack for handler in _place(code, offset).blocks]
 
     @classmethod
-    def here(cls, *, is_failure: bool = False, is_raised: bool = False) -> "Checkpoint":
+    def here(cls, *, failed: str = "", is_raised: bool = False) -> "Checkpoint":
         """For the current thread."""
-        return cls(
-            [Position(each.f_code, each.f_lasti) for each in user_frames(sys._getframe())], is_failure, is_raised
-        )
+        return cls([Position(each.f_code, each.f_lasti) for each in user_frames(sys._getframe())], failed, is_raised)
 
 
 def role_of_call(task_code: CodeType | None, *, has_seen_failure: bool) -> Role:

@@ -7,7 +7,7 @@ warn.
 import dis
 from collections.abc import Iterable, Iterator, Sequence
 from functools import cache
-from inspect import CO_COROUTINE
+from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
 from itertools import chain, dropwhile
 from types import CodeType
 
@@ -22,7 +22,7 @@ _CLOSERS = frozenset(("ExitStack", "AsyncExitStack", "closing", "aclosing"))
 _EXITS = frozenset(("__exit__", "__aexit__"))
 
 _CONTAINER_METHODS = ("append", "extend", "add", "update", "setdefault", "sort", "pop")
-_PASSIVE = frozenset((*LOGGERS, "warn", "print_exc", "add_note", "sleep"))
+_PASSIVE = frozenset((*LOGGERS, "warn", "print_exc", "add_note", "sleep", "stdout", "stderr"))
 _HARMLESS = _PASSIVE.union(_CONTAINER_METHODS, ("result", "wait", "cancel", "seed", "writerow"))
 """Outside of handlers, statements with these names only log, wait, or collect values."""
 
@@ -41,7 +41,7 @@ class OwnCleanups:
         while new := {each.co_name for each in self._codes if each.co_name not in self._acting and self._acts(each)}:
             self._acting |= new
         self._place_in_block = cache(self._find_in_block)
-        self._has_acting_exit = not _EXITS.isdisjoint(self._acting)
+        self._has_acting_exit = not _EXITS.isdisjoint(self._acting) or any(map(self._acts_after_yield, self._codes))
 
     def place(self, error: BaseException, checkpoint: Checkpoint, *, has_entered_by_call: bool) -> str:
         """That of a clean-up before or after this error; empty: there is none. `has_entered_by_call`: a context
@@ -97,7 +97,7 @@ class OwnCleanups:
         statement = flow.statement(index)
         names = _names_in(statement)
         is_passive = not _PASSIVE.isdisjoint(names) or statement[-1].opname == "RAISE_VARARGS"
-        if is_passive and self._acting.isdisjoint(names):
+        if is_passive and not any(code.co_name in names for code in self._codes):
             return False
         return bool(flow.running_handlers(index)) and flow.always_raises(index, is_uncaught=False)
 
@@ -105,7 +105,7 @@ class OwnCleanups:
         """A retry may take another path if the task has decided to fail, or has gone on after a failed call."""
         passed = [*filter(_is_own, dropwhile(_is_own, _traceback(error)))]  # MeshFlow calls the task.
         is_decided = isinstance(error, SystemExit) or any(map(_is_raise, passed))
-        if not isinstance(error, Exception | SystemExit) or not (is_decided or checkpoint.is_failure):
+        if not isinstance(error, Exception | SystemExit) or not (is_decided or checkpoint.failed):
             return
         ends = dict(reversed(passed))  # An error that is raised again has the later place first.
         can_return = not checkpoint.is_raised
@@ -126,6 +126,15 @@ class OwnCleanups:
     def _acts(self, code: CodeType) -> bool:
         flow = ControlFlow(code)
         return any(self._actions(code, flow, range(len(flow.steps))))
+
+    def _acts_after_yield(self, code: CodeType) -> bool:
+        """As a function with `@contextmanager` does."""
+        if not code.co_flags & (CO_GENERATOR | CO_ASYNC_GENERATOR):
+            return False
+        flow = ControlFlow(code)
+        yields = [index for index, step in enumerate(flow.steps) if step.opname == "YIELD_VALUE"]
+        handlers = {handler for index in yields for handler in flow.blocks(index)}
+        return any(any(self._actions(code, flow, flow.reachable(each, follows_exceptions=False))) for each in handlers)
 
     def _actions(self, code: CodeType, flow: ControlFlow, indices: Iterable[int]) -> Iterator[_Found]:
         """Those that exist for their side effects, or call a function of the user that has some."""

@@ -291,7 +291,7 @@ class TaskCaller:
         if role.has_handlers and not role.is_cleanup and is_last_call_of(self._task_code):
             for returned in self._guarded.returned():  # The block may clean up without a call.
                 if self._ends.first([returned]).failure is not None:
-                    self._checkpoint = Checkpoint.here(is_failure=True)
+                    self._checkpoint = Checkpoint.here(failed=returned)
         return CallHandle(name, self, key, identity.site)
 
     def _note_found(self, replay: "Replay", key: str, *, is_sleep: bool) -> None:
@@ -397,9 +397,9 @@ class TaskCaller:
         return end.key
 
     def _note_failure(self, key: str, *, is_raised: bool) -> None:
-        if key not in self._describer.seen_failures:
-            self._describer.seen_failures[key] = None
-            self._checkpoint = Checkpoint.here(is_failure=True, is_raised=is_raised)
+        if key not in self._describer.seen_failures and key != self._checkpoint.failed:
+            self._checkpoint = Checkpoint.here(failed=key, is_raised=is_raised)
+        self._describer.seen_failures[key] = None
 
     async def ended(self, key: str) -> None:
         """Completes in the running event loop when the call has ended. Cancelling its last await cancels the call."""
