@@ -30,6 +30,8 @@ class Project(Struct, tag=245):
     """The entries of the first folder. Of a large folder, only some. Bundles have none, because they are many."""
     parent_names: tuple[bytes, ...] = ()
     """The same for the folder above it."""
+    aliases: tuple[FolderIdentity, ...] = ()
+    """Other paths to its files: those of the first folder through a link, and the targets of the links in it."""
 
     @property
     def path(self) -> str:

@@ -419,3 +419,29 @@ def test_an_option_asks_for_the_folder_of_the_node(project, node_file):
     node_file("home", "gain.txt")
     project.create(READING.format(queue="near", name="gain.txt"))
     assert project.submit("--node-folder") == "home"
+
+
+# --- links ---
+
+
+@pytest.mark.parametrize("path", ["os.environ['PWD']", "os.path.realpath('raw')"], ids=["logical", "target"])
+def test_paths_through_links_are_paths_of_the_project(project, path):
+    source = f"""
+    FOLDER = {path}
+
+    @task
+    def read():
+        note("read")
+        return Path(FOLDER, "gain.txt").read_text()
+
+    @workflow
+    def main():
+        return read()
+    """
+    for host, gain in (("home", "2"), ("other", "0")):
+        project.create(source, {"gain.txt": gain, "../store/gain.txt": gain}, host)
+        (project.on(host) / "raw").symlink_to("../store")
+        (project.on(host).parent / "link").symlink_to("project")
+    project.path = f"/tmp/{project.name}/link"
+    assert project.submit(first_on_other=["read"]) == "2"
+    assert project.hosts_of("read") == ["other", "home"]

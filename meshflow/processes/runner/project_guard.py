@@ -48,16 +48,15 @@ class NeedsProject(BaseException):
 
 
 class ProjectGuard:
-    """For the tasks of one process. `unseen` are the project's folders that this host does not see. `list_project`
-    asks the project's host for its present names, and raises MeshflowError if that is impossible. Creating the object
-    raises as `StandIn`."""
+    """For the tasks of one process. `unseen` are the project's folders and aliases that this host does not see.
+    Creating the object raises as `StandIn`."""
 
-    def __init__(self, project: Project, unseen: Iterable[str], list_project: Callable[[], Iterable[str]]) -> None:
+    def __init__(self, project: Project, unseen: list[str]) -> None:
         self.project = project
-        names = [*map(os.fsdecode, project.names)]
-        self.stand_in = StandIn(os.path.basename(project.path), names, map(os.fsdecode, project.parent_names))
-        self._list_project = list_project
-        self._settings = {name: package for name, package in READ_ON_IMPORT.items() if name in names}
+        self.unseen = unseen
+        self.stand_in = StandIn(os.path.basename(project.path), (), ())
+        self._list_project: Callable[[], Iterable[str]] = list
+        self._settings: dict[str, str] = {}
         self._roots = tuple([f"{path}/" for path in unseen if _is_specific(path)])
         self._root_bytes = os.fsencode(self.stand_in.root)
         self._found = ""
@@ -71,6 +70,15 @@ class ProjectGuard:
         """Whether the loaded task works in a folder of its own, and so has other checks (`task_folders.py`)."""
         sys.addaudithook(self._on_event)
         threading.Thread(target=self._poll, name="meshflow-project", daemon=True).start()
+
+    def serve(self, project: Project, list_project: Callable[[], Iterable[str]]) -> None:
+        """The next attempts have this state of the project, because a warm process serves several runs. `list_project`
+        asks the project's host for its present names, and raises MeshflowError if that is impossible."""
+        names = [*map(os.fsdecode, project.names)]
+        self.stand_in.add(names)
+        self.stand_in.add_to_parent(map(os.fsdecode, project.parent_names))
+        self._list_project = list_project
+        self._settings = {name: package for name, package in READ_ON_IMPORT.items() if name in names}
 
     def has_copy(self) -> bool:
         """Whether this host has files with the project's names at its path. Not every use of them is noticed."""

@@ -33,24 +33,30 @@ class StandIn:
         self.names: set[str] = set()
         self.is_removed = False
         os.makedirs(self.path)
-        self._parent_names = {*parent_names, os.path.basename(self.path)}
-        for each in self._parent_names - {os.path.basename(self.path)}:
-            os.symlink(self._loop, f"{self._parent}/{each}")
+        self._parent_names = {os.path.basename(self.path)}
         _reset_times(self._parent)
         _reset_times(self.path)
         self.add(names)
+        self.add_to_parent(parent_names)
 
     def add(self, names: Iterable[str]) -> None:
         """The project has these names too. Those that the task has just created stay as they are."""
-        new = {*names} - self.names
+        self._link(self.path, self.names, names)
+
+    def add_to_parent(self, names: Iterable[str]) -> None:
+        """The same for the folder above the project."""
+        self._link(self._parent, self._parent_names, names)
+
+    def _link(self, folder: str, known: set[str], names: Iterable[str]) -> None:
+        new = {*names} - known
         if not new:
             return
-        before = _stat(self.path)
+        before = _stat(folder)
         for name in new:
             with suppress(FileExistsError):
-                os.symlink(self._loop, f"{self.path}/{name}")
-                self.names.add(name)
-        os.utime(self.path, ns=(before.st_atime_ns, before.st_mtime_ns))
+                os.symlink(self._loop, f"{folder}/{name}")
+                known.add(name)
+        os.utime(folder, ns=(before.st_atime_ns, before.st_mtime_ns))
 
     def use(self) -> str | None:
         """None: nobody has used the project's files, or has left others. Otherwise the name of a file that was left,

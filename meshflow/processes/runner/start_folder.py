@@ -22,7 +22,7 @@ from meshflow.protocol.directives import Start
 from meshflow.protocol.graph import WorkflowSpec
 from meshflow.protocol.jobs import SingleJob
 from meshflow.protocol.outcomes import Cause, ErrorInfo, Note, Outcome, Topic
-from meshflow.protocol.project import READ_ON_IMPORT
+from meshflow.protocol.project import READ_ON_IMPORT, Project
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import GetBlob
 from meshflow.system.error_analysis import foreign_text
@@ -74,7 +74,6 @@ class StartFolder:
                 if self.guard is None:
                     return _NOT_STARTED
                 folder = self.guard.stand_in.path
-                states.stand_ins[folder] = project.path
         bundle.enters_folder = self.guard is None and start is not Start.NODE_FOLDER
         self._state.move_to(folder)
         self._entered = bundle, start, job.attempt.run
@@ -82,8 +81,6 @@ class StartFolder:
 
     def _guard_for(self, job: SingleJob, folders: RunFolders, client: RunClient) -> "ProjectGuard | None":
         """None: this host cannot notice a use."""
-        from meshflow.processes.runner.project_guard import ProjectGuard  # Only other hosts need it.
-
         run = workflow_of(job.attempt.run)
         if self._own_guard is not None and self._guarded_run == run:
             return self._own_guard
@@ -92,20 +89,29 @@ class StartFolder:
             spec = wire.decode(WorkflowSpec, stored) if isinstance(stored, bytes) else None
             if spec is None or spec.project is None:
                 return None
-            if self._own_guard is None or self._own_guard.project.folders != spec.project.folders:
-                self.close()
-                unseen = [each.path for each in folders.folders if folders.link(each.path)]
-                list_project = partial(_names_on_server, folders, spec.project.path)
-                self._own_guard = ProjectGuard(spec.project, unseen, list_project)
+            guard = self.guard_of(spec.project, folders)
         except (OSError, MeshflowError):
             return None
-        self._own_guard.stand_in.add(map(os.fsdecode, spec.project.names))  # A warm process serves several runs.
         if spec.loader:  # These names are as old as the schedule.
-            self._own_guard.update_names()
-        if self._own_guard.has_copy():
+            guard.update_names()
+        if guard.has_copy():
             task_notes.add(Note(Topic.PROJECT_COPY, os.uname().nodename))
         self._guarded_run = run
-        return self._own_guard
+        return guard
+
+    def guard_of(self, project: Project, folders: RunFolders) -> "ProjectGuard":
+        """The guard of this process, for a project with these folders. Raises OSError: no use can be noticed."""
+        from meshflow.processes.runner.project_guard import ProjectGuard  # Only other hosts need it.
+
+        unseen = unseen_paths(project, folders)
+        guard = self._own_guard
+        if guard is None or (guard.project.host.place, guard.unseen) != (project.host.place, unseen):
+            self.close()
+            guard = self._own_guard = ProjectGuard(project, unseen)
+            states.stand_ins[guard.stand_in.path] = project.path
+        guard.serve(project, partial(_names_on_server, folders, project.path))
+        self._guarded_run = ""
+        return guard
 
     def use_after(self, error: BaseException) -> str:
         """What an attempt that has raised this has used of the project in a stand-in; empty: nothing."""
@@ -144,6 +150,14 @@ class StartFolder:
             with observer.paused():
                 self._own_guard.stand_in.remove()
             self._own_guard = None
+
+
+def unseen_paths(project: Project, folders: RunFolders) -> list[str]:
+    """The paths that lead to the project's files on its own host, but not on this one."""
+    from meshflow.system.folder_identity import sees  # Only other hosts need it.
+
+    aliases = [os.fsdecode(each.path) for each in project.aliases if not sees(each)]
+    return [each.path for each in folders.folders if folders.link(each.path)] + aliases
 
 
 def _settings_in(folder: str) -> dict[str, str]:
