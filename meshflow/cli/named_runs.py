@@ -102,7 +102,7 @@ def _find(client: "Client", reference: str, own: ProjectRun | None) -> RunRecord
     if own is not None:
         return client.with_current_counts([own.record])[0]
     if (user := selected_user()) is None:
-        record = client.run(reference).record
+        record = client._run_anywhere(reference).record
     else:
         from meshflow.client.run_search import find_run_of_user
 

@@ -56,14 +56,14 @@ def _answer(request: Mapping[str, Any], body: BinaryIO) -> Mapping[str, str]:
             from meshflow.web.report import file_name, report
 
             with open_reader() as client:
-                run = client.run(request["run"])
+                run = client._run_anywhere(request["run"])
                 body.write(report(client, run).encode())
             return attachment(file_name(run), "text/html; charset=utf-8")
         case "download":
             from meshflow.web.artifacts import download
 
             with open_reader() as client:
-                return attachment(download(client, client.run(request["run"]), request["query"], body))
+                return attachment(download(client, client._run_anywhere(request["run"]), request["query"], body))
         case _:
             content = _document(request)
             body.write(dumps(content).encode())
@@ -88,7 +88,7 @@ def _document(request: Mapping[str, Any]) -> Document:
             )
             return run_document(run.record, client.mesh.node_name)
     with open_reader() as client:
-        run = client.run(request["run"])
+        run = client._run_anywhere(request["run"])
         match request["action"]:
             case "retry":
                 if run.record.foreground and client.mesh.is_offline:

@@ -76,7 +76,7 @@ def find_run_of_user(client: "Session", reference: str, user: str) -> RunRecord:
     for record in chain.from_iterable(all_runs(client, None if reference == LAST else reference)):
         if matches_user(record.user, user) and (reference != LAST or record.part_of is None):
             return record
-    if not matches_user((record := client.run(reference).record).user, user):
+    if not matches_user((record := client._run_anywhere(reference).record).user, user):
         whose = f"belongs to {record.user}" if record.user else "has no user"
         raise NotFound(f"{user} has no run {reference!r}; run {record.run} {whose}")
     return record

@@ -121,7 +121,7 @@ class Api(QueryContext):
 
     def _versioned(self, reference: str) -> tuple[str, str]:
         """The id of a run, and a digest of its document, which programs can change after its end. Empty: it is open."""
-        run = self.client.run(reference)
+        run = self.client._run_anywhere(reference)
         if not run.state.is_final:
             return run.id, ""
         fields = self.client.ask(GetField(run.id, "data", ""))
@@ -195,7 +195,7 @@ async def _output_selection(api: Api, request: Request) -> tuple["RunHandle", st
     attempt = request.query_params.get("attempt", "")
     if not re.fullmatch("[0-9]{0,9}", attempt):
         raise UsageError(f"attempt is {attempt!r}, which is not the number of one")
-    run = await run_in_threadpool(api.client.run, request.path_params["run"])
+    run = await run_in_threadpool(api.client._run_anywhere, request.path_params["run"])
     return run, request.query_params.get("task") or None, int(attempt) if attempt else None
 
 
@@ -246,7 +246,7 @@ async def _report(api: Api, request: Request) -> Response:
 
 
 async def _run_id(api: Api, request: Request) -> str:
-    return (await run_in_threadpool(api.client.run, request.path_params["run"])).id
+    return (await run_in_threadpool(api.client._run_anywhere, request.path_params["run"])).id
 
 
 async def _submit(api: Api, request: Request) -> Response:
@@ -268,7 +268,7 @@ async def _send(api: Api, request: Request) -> Response:
     name, text = content.get("name"), content.get("text", "")
     if not isinstance(name, str) or not isinstance(text, str) or ("value" in content) == ("text" in content):
         raise UsageError("the request needs a 'name', and either a 'value' or a 'text'")
-    run = await run_in_threadpool(api.client.run, request.path_params["run"])
+    run = await run_in_threadpool(api.client._run_anywhere, request.path_params["run"])
     value, force = content.get("value", TypedText(text)), content.get("force") is True
     sent = await run_in_threadpool(
         send_value, run, name, value, id=content.get("id"), key=content.get("key"), force=force
@@ -292,7 +292,7 @@ def _is_name(name: object) -> bool:
 
 def _end_run(verb: str) -> Callable[[Api, Request], Awaitable[Response]]:
     def end(site: QueryContext, request: QueryRequest) -> Document:
-        run = site.client.run(request.path_params["run"])
+        run = site.client._run_anywhere(request.path_params["run"])
         has_ended = not getattr(run, verb)("requested in the dashboard")
         return document("ending", run.id, action=verb, has_ended=has_ended)
 
@@ -301,7 +301,7 @@ def _end_run(verb: str) -> Callable[[Api, Request], Awaitable[Response]]:
 
 def _pause_run(verb: str) -> Callable[[Api, Request], Awaitable[Response]]:
     def change(site: QueryContext, request: QueryRequest) -> Document:
-        run = site.client.run(request.path_params["run"])
+        run = site.client._run_anywhere(request.path_params["run"])
         return document("pause", run.id, name=run.name, action=verb, accepted=getattr(run, verb)())
 
     return _query(change)

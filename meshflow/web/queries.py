@@ -299,7 +299,7 @@ def _forms(waits: list[Document]) -> list[Document]:
 
 def waits(context: QueryContext, request: QueryRequest) -> Document:
     """The waits of a run that need a value."""
-    return listing("waits", map(wait_document, context.client.run(request.path_params["run"]).waits()))
+    return listing("waits", map(wait_document, context.client._run_anywhere(request.path_params["run"]).waits()))
 
 
 def _work(view: "RunView") -> Document:

@@ -155,7 +155,7 @@ class ViewCache:
             NotFound: there is no such run.
             NoMesh, StoreUnavailable: the mesh does not answer.
         """
-        run = self._client.run(reference)
+        run = self._client._run_anywhere(reference)
         with self._lock:
             cached = self._runs[run.id] = self._runs.get(run.id) or CachedRun(run, self._mesh, self._mesh_lock)
             self._runs.move_to_end(run.id)

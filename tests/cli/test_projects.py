@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+from meshflow import Client
 from meshflow.ids import RunId
 from meshflow.protocol import wire
 from meshflow.protocol.graph import Placement, WorkflowSpec
@@ -129,3 +130,13 @@ def test_runs_show_projects_if_they_differ(run, submit, tmp_path):
     assert "PROJECT" in run("runs").stdout
     items = document(run("runs", "-o", "json"))["items"]
     assert [each["project"] for each in items] == [f"{tmp_path}/paper", f"{tmp_path}/thesis"]
+
+
+@pytest.mark.parametrize("reference", ["@last", "flow"])
+def test_a_client_means_the_same_run_as_a_command(run, mesh, submit, tmp_path, monkeypatch, reference):
+    own = submit("thesis")
+    newest = submit("paper")
+    with Client(mesh=mesh.connect()) as client:
+        for folder, expected in (("thesis/data", own), ("empty", newest)):
+            enter(tmp_path / folder, monkeypatch)
+            assert client.run(reference).id == meant(run, reference)[0] == expected

@@ -278,16 +278,30 @@ class Session:
 
     def run(self, reference: str = LAST) -> RunHandle:
         """The run with this id or beginning of an id, or `@last`, or the newest run of the workflow with this name, or
-        the run that was submitted with this `id`. `@last` is never a run that is part of another one.
+        the run that was submitted with this `id`. `@last` is never a run that is part of another one. It and a name
+        mean runs of the project in the current folder, if that has any.
 
         Raises:
             NotFound: there is no such run.
             Ambiguous: several runs match.
         """
-        if len(reference) == _ID_DIGITS:
-            record = self.ask(LoadRun(RunId(reference)))
-            if isinstance(record, RunRecord) and record.schedule is None:
-                return RunHandle(self, record)
+        return self._run_with_id(reference) or self._run_in_project(reference) or self._named_run(reference)
+
+    def _run_anywhere(self, reference: str) -> RunHandle:
+        """As `run`, for a server, whose folder is not that of its users."""
+        return self._run_with_id(reference) or self._named_run(reference)
+
+    def _run_with_id(self, reference: str) -> RunHandle | None:
+        record = self.ask(LoadRun(RunId(reference))) if len(reference) == _ID_DIGITS else None
+        return RunHandle(self, record) if isinstance(record, RunRecord) and record.schedule is None else None
+
+    def _run_in_project(self, reference: str) -> RunHandle | None:
+        from meshflow.session.runs.project_runs import newest_in_project  # Most programs have ids.
+
+        own = newest_in_project(self, None if reference == LAST else reference)
+        return None if own is None else RunHandle(self, self.with_current_counts([own.record])[0])
+
+    def _named_run(self, reference: str) -> RunHandle:
         matches = self.runs(limit=1) if reference == LAST else self.runs(workflow=reference, limit=1)
         if not matches and reference != LAST:
             if isinstance(named := self.ask(LoadRun(named_run_id(reference))), RunRecord):
