@@ -445,3 +445,21 @@ def test_paths_through_links_are_paths_of_the_project(project, path):
     project.path = f"/tmp/{project.name}/link"
     assert project.submit(first_on_other=["read"]) == "2"
     assert project.hosts_of("read") == ["other", "home"]
+
+
+def test_a_task_that_only_a_host_with_a_copy_may_run_names_its_inputs_and_outputs(project):
+    source = """
+    @task(queue="far")
+    def train():
+        (HERE / "model.bin").write_text("x")
+        return (HERE / "gain.txt").read_text()
+
+    @workflow
+    def main():
+        return train()
+    """
+    project.create(source)
+    project.create(source, {"gain.txt": "0"}, host="other")
+    assert project.submit() == "0"
+    used = f"inputs on other ({project.path}/gain.txt) and outputs on other ({project.path}/model.bin)"
+    assert f"own copy of the project, which may be outdated, instead of your files: {used};" in project.said

@@ -132,8 +132,8 @@ WORDINGS = {
     ),
     Topic.OUTDATED_CODE: Wording("a schedule has run with outdated code: ", "update it with meshflow schedule update"),
     Topic.OWN_COPY: Wording(
-        "tasks have used the project's path on the own disks of other hosts: ",
-        "unless this is meant, declare such files in inputs= and outputs=, and use their labels or relative paths",
+        "tasks have used another host's own copy of the project, which may be outdated, instead of your files: ",
+        "to use your files, declare them in inputs= and outputs=, and use their labels or relative paths",
     ),
     Topic.REPLACED_HOST: Wording(
         "tasks have used the folder of a renamed or replaced host: ",

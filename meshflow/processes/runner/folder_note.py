@@ -29,7 +29,10 @@ from meshflow.system import file_systems
 from meshflow.volumes import run_folders
 
 NOTE_S = 2.0
-"""The longest time for which `own_copy_note` may keep a result waiting for the store."""
+"""The longest time for which `own_copy_notes` may keep a result waiting for the store."""
+
+_MAX_NAMED = 3
+"""The number of paths in a note."""
 
 _MISSING = re.compile(r"FileNotFound|No such file|not found|does not exist|with (exit )?code", re.IGNORECASE)
 """The `foreign_text` of a failure for which a missing file may be the cause."""
@@ -120,6 +123,12 @@ def _with_folder(outcome: Outcome, folder: str) -> Outcome:
     return replace(outcome, error=error).with_remark(f"relative paths start at {folder}")
 
 
+def _own_copy(role: str, paths: list[str]) -> Note:
+    place = f"{role} on {os.uname().nodename}"
+    more = " and others" if len(paths) > _MAX_NAMED else ""
+    return Note(Topic.OWN_COPY, f"{place} ({', '.join(paths[:_MAX_NAMED])}{more})", place)
+
+
 class FolderCheck:
     """Looks at the outcomes of the tasks of one process, whose node is in `folder`."""
 
@@ -161,8 +170,8 @@ class FolderCheck:
         outcome = _with_folder(outcome, self._folder) if may_miss else outcome
         return outcome.with_notes([Note(Topic.FOLDER, _both(self._folder, users))])
 
-    def own_copy_note(self, record: bytes, run: RunId, ask: Callable[[Request], Answer]) -> Note | None:
-        """The note for a task that has used the project's path on another host than the submitter's. If the run has
+    def own_copy_notes(self, record: bytes, run: RunId, ask: Callable[[Request], Answer]) -> list[Note]:
+        """The notes for a task that has used the project's path on another host than the submitter's. If the run has
         bound the folder, `task_folders.py` compares the files instead."""
         roots, bound = importer.active.origin.roots if importer.active else (), run_folders.active
         # A quick test, as in `may_have`: a record that is not compressed has its paths as texts of JSON.
@@ -170,7 +179,9 @@ class FolderCheck:
             record[:1] not in b"[" or encode_basestring_ascii(roots[0])[:-1].encode() in record
         )
         if not may_name_project or run == self._run_without_note:
-            return None
+            return []
+        inputs: dict[str, None] = {}
+        outputs: dict[str, None] = {}
         for each in decode(record).dependencies:
             if not each.name.startswith(roots) or not run_folders.is_used_path(each):
                 continue
@@ -179,10 +190,11 @@ class FolderCheck:
             if not (project := self._remote_project(run, ask)):
                 self._run_without_note = run
                 break
-            if f"{each.name}/".startswith(f"{project}/") and file_systems.is_local(each.name):
-                host = os.uname().nodename
-                return Note(Topic.OWN_COPY, f"{host} ({each.name})", host)
-        return None
+            paths = outputs if each.kind in (Kind.WROTE, Kind.APPENDED) else inputs
+            is_wanted = len(paths) <= _MAX_NAMED and f"{each.name}/".startswith(f"{project}/")
+            if is_wanted and file_systems.is_local(each.name):
+                paths[each.name] = None
+        return [_own_copy(role, [*paths]) for role, paths in (("inputs", inputs), ("outputs", outputs)) if paths]
 
     def _remote_project(self, run: RunId, ask: Callable[[Request], Answer]) -> str:
         """The folder of the workflow's file, if the run was submitted on another host."""

@@ -433,8 +433,8 @@ class TaskRunner:
             return replace(ended, outcome=outcome)
         run = self._workflow_id
         ask_briefly = partial(self._link.ask_for_cached, number, timeout_s=NOTE_S)
-        if note := self._folder_check.own_copy_note(ended.dependencies, run, ask_briefly):
-            ended = replace(ended, outcome=ended.outcome.with_notes([note]))
+        if notes := self._folder_check.own_copy_notes(ended.dependencies, run, ask_briefly):
+            ended = replace(ended, outcome=ended.outcome.with_notes(notes))
         bundle = self._bundles[job.payload]
         folder = bundle.folder if bundle.enters_folder else ""
         ask = TaskClient(self._link, number).ask
