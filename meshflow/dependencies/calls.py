@@ -6,6 +6,9 @@ from meshflow.dependencies.check import RecordedResult
 from meshflow.dependencies.observer import observer
 from meshflow.models.coroutines import completed
 
+check_record: Callable[[bytes], bytes] | None = None
+"""Set while calls run in a stand-in (`ProjectGuard.checked_record`)."""
+
 
 class ObservedFunction:
     """Calls a function, and returns a `RecordedResult` if it has used anything."""
@@ -23,4 +26,6 @@ class ObservedFunction:
             observer.record_versions((self._function, arguments, keywords))
         finally:
             record = observer.end()
+            if record and check_record is not None:
+                record = check_record(record)
         return RecordedResult(result, record) if record else result

@@ -320,7 +320,7 @@ class Callee:
         """The function is loaded and called in `folder`; if that is empty or does not exist, in the current
         folder. `data` is the value of its `CodeData`."""
         self._pid = os.getpid()
-        self._folder = folder
+        self.folder = os.fsdecode(folder)
         self.function: Callable[..., object] | None = None
         self._problem: _Error = []
         self._program: ProgramContext | None = None
@@ -329,8 +329,8 @@ class Callee:
         try:
             python_version.check_version_mark(code)
             if required := read_trailer(code, _FOLDER_MARK):
-                self._folder = required
-                _enter(os.fsdecode(required))
+                self.folder = os.fsdecode(required)
+                _enter(self.folder)
             elif folder:
                 with suppress(OSError):
                     os.chdir(folder)
@@ -364,9 +364,9 @@ class Callee:
         which also show the progress (`system/shared_progress.py`). If there is a `buffer`, each result is written there
         before the next call begins, for `buffered_results`. With `max_bytes`, a larger result is the last one, and is
         for the node to keep."""
-        if self._folder:
+        if self.folder:
             with suppress(OSError):
-                os.chdir(self._folder)
+                os.chdir(self.folder)
         function = self.function
         if function is None:
             return [self._problem] * len(calls)

@@ -53,6 +53,7 @@ class FlatJob(Struct, tag=45):
     expects_large: bool = False
     recomputable: tuple[int, ...] = ()
     more_number: int = 0
+    project: bytes = b""
 
 
 _EMPTY: dict[str, Any] = {"workflow": "", "payload": "", "inputs": (), "initial": None}

@@ -320,6 +320,10 @@ class BatchJob(_Job, kw_only=True):
     """A larger result stays on the node; 0: see `is_fetched`."""
     code_data: bytes = b""
     """The function, in the form of a call's arguments, if it is too large for its code."""
+    project: bytes = b""
+    """The encoded `Project` of a program on another host; empty: there is none."""
+    directives: Directives = NO_DIRECTIVES
+    """Only `start` is used. With `Start.ANYWHERE`, calls start in the folder of the node."""
 
     @property
     def blobs(self) -> list[Value]:

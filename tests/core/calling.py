@@ -8,6 +8,7 @@ from meshflow.core.caller.caller import Caller
 from meshflow.core.caller.caller_settings import CallerSettings
 from meshflow.core.caller.leases import LeaseControl
 from meshflow.core.caller.outcomes import CallResults
+from meshflow.core.caller.project_calls import ProjectSource
 from meshflow.ids import NodeId, calls_of
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.effects import Send
@@ -32,8 +33,8 @@ def serialize(calls: Sequence[Call], node: NodeId) -> SerializedBatch:
 class Calling:
     """A client, and what it sends. No node is on its host, so it has no leases."""
 
-    def __init__(self, *nodes: NodeId, **settings: Any) -> None:
-        self.caller = Caller(CLIENT, CallerSettings(**settings), "", cast(LeaseControl, None), serialize)
+    def __init__(self, *nodes: NodeId, projects: ProjectSource | None = None, **settings: Any) -> None:
+        self.caller = Caller(CLIENT, CallerSettings(**settings), "", cast(LeaseControl, None), serialize, projects)
         self.sent: list[Send] = []
         self._numbers: dict[NodeId, int] = {}
         self.meet(*nodes)

@@ -95,6 +95,8 @@ class Function(Struct):
     """None: a call that fails is not made again."""
     avoided: Avoided = ()
     """The hosts on which the call has failed."""
+    here: str = ""
+    """The folder of the option `here`."""
 
     @property
     def has_references(self) -> bool:

@@ -21,6 +21,7 @@ from meshflow.core.caller.caller_settings import MARGIN_BYTES, CallerSettings
 from meshflow.core.caller.lease_supply import EndLease, LeaseSupply, SendCalls
 from meshflow.core.caller.leases import LeaseControl
 from meshflow.core.caller.outcomes import CallResults, HeldValue, too_large_error
+from meshflow.core.caller.project_calls import ProjectCalls, ProjectSource
 from meshflow.core.caller.silent_nodes import SilentNodes
 from meshflow.core.caller.waiting_calls import WaitingCalls
 from meshflow.core.dispatch.constraints import Constraints
@@ -90,6 +91,7 @@ class Caller:
         address: str,
         control: LeaseControl,
         serialize: Serializer,
+        projects: ProjectSource | None = None,
     ) -> None:
         self.ended: list[CallResults] = []
         """Results for the shell, which removes them."""
@@ -103,7 +105,8 @@ class Caller:
         self._dispatcher = Dispatcher(DispatchSettings(), me, MAX_DEPTH + 1)
         self._active = ActiveAttempts(settings.lost_s)
         self.faults = HostFaults(self._dispatcher, "call", self._nodes_running, Blames())
-        self._waiting = WaitingCalls(self._run, self._dispatcher, self.faults, settings)
+        self.projects = ProjectCalls(self._dispatcher, projects)
+        self._waiting = WaitingCalls(self._run, self._dispatcher, self.faults, self.projects, settings)
         self.fits = self._waiting.fits
         self.lease_supply = LeaseSupply(self._waiting, address, control)
         """The leases. The shell reports here which nodes are near, and when a process disconnects."""
@@ -174,6 +177,7 @@ class Caller:
         """A node could not load these calls of one function. Returns whether they wait for another one."""
         if not node or not self._waiting.hand_back(node, calls[0].function, reason):
             return False
+        self.projects.note_unfit(calls[0].function, node)
         self.lease_supply.mark_unreachable(node)  # A lease would take them again.
         self._leases.shorten(node)
         self._waiting.requeue(calls)
@@ -387,9 +391,14 @@ class Caller:
             line.note_duration(work_s, len(calls))
             held = HeldValue(replace(report.value, inline=b""), line.code, work_s) if report.value.blob else None
             self.ended.append(CallResults(calls, report.value.inline, held=held, node=sender))
+            if report.facts is not None:
+                self.projects.tell(report.facts.notes)
             return
         outcome = read_outcome(report)
-        if not (outcome.cause is Cause.UNLOADABLE and self.hand_back(sender, calls, outcome.summary)):
+        if outcome.cause is Cause.NEEDS_PROJECT:
+            self.projects.note_returned(calls[0].function, sender, outcome)
+            self._waiting.requeue(calls)
+        elif not (outcome.cause is Cause.UNLOADABLE and self.hand_back(sender, calls, outcome.summary)):
             self._fail(sender, calls, report)
 
     def _on_holding(self, sender: NodeId, listed: Sequence[Attempt], now: float, *, is_answer: bool) -> list[Effect]:
@@ -564,30 +573,31 @@ class Caller:
                 jobs, codes, size_bytes = [], {}, 0
             size_bytes += more_bytes
             codes |= new_codes
-            jobs.append(
-                BatchJob(
-                    attempt=attempt,
-                    name=name,
-                    queue=queue,
-                    profile=profile,
-                    refused_grade=refused,
-                    needs=function.needs,
-                    payload=function.digest,
-                    calls=sent.arguments,
-                    timeout_s=function.timeout_s,
-                    is_fetched=True,
-                    inputs=tuple([Input("", None, blob) for blob in sent.blobs]),
-                    max_inline_bytes=1
-                    if function.is_remake
-                    else _WANTED_BYTES
-                    if calls[0].is_wanted
-                    else _INLINE_BYTES,
-                    code_data=sent.code_data,
-                )
-            )
+            jobs.append(self._batch_job(attempt, calls[0], sent, to, refused))
         if jobs:
             messages.append(Send(to, Work(tuple(jobs), codes, backlog)))
         return messages
+
+    def _batch_job(self, attempt: Attempt, first: Call, sent: SerializedBatch, to: NodeId, refused: int) -> BatchJob:
+        function = first.function
+        project, directives = self.projects.start_of(function, to)
+        return BatchJob(
+            attempt=attempt,
+            name=function.name,
+            queue=function.queue,
+            profile=function.profile,
+            refused_grade=refused,
+            needs=function.needs,
+            payload=function.digest,
+            calls=sent.arguments,
+            timeout_s=function.timeout_s,
+            is_fetched=True,
+            inputs=tuple([Input("", None, blob) for blob in sent.blobs]),
+            max_inline_bytes=1 if function.is_remake else _WANTED_BYTES if first.is_wanted else _INLINE_BYTES,
+            code_data=sent.code_data,
+            project=project,
+            directives=directives,
+        )
 
     def _pack(
         self, calls: tuple[Call, ...], code: bytes, to: NodeId

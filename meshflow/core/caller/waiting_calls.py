@@ -15,6 +15,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from meshflow.core.caller.call_batches import Call, CallQueue, Function
 from meshflow.core.caller.caller_settings import CallerSettings
+from meshflow.core.caller.project_calls import ProjectCalls
 from meshflow.core.dispatch.constraints import Constraints
 from meshflow.core.dispatch.dispatch import Dispatcher
 from meshflow.core.dispatch.fits import Fits
@@ -37,12 +38,15 @@ _MAX_IDLE_BYTES = 1024 * 1024
 class WaitingCalls:
     """The waiting calls of a client. `run` names the client in the dispatcher's queue."""
 
-    def __init__(self, run: RunId, dispatcher: Dispatcher, faults: HostFaults, settings: CallerSettings) -> None:
+    def __init__(
+        self, run: RunId, dispatcher: Dispatcher, faults: HostFaults, projects: ProjectCalls, settings: CallerSettings
+    ) -> None:
         self.slots: Mapping[str, int] = {}
         """For each queue, the slots of the nodes that serve it and accept work."""
         self.fits = Fits(run, dispatcher)
         self._faults = faults
-        self._placement_revision: tuple[object, ...] = (0, 0)
+        self._projects = projects
+        self._placement_revision: tuple[object, ...] = (0, 0, 0)
         self._run = run
         self._dispatcher = dispatcher
         self._settings = settings
@@ -94,11 +98,13 @@ class WaitingCalls:
 
     def constraints(self, function: Function) -> Constraints:
         """Where the calls of a function may run now."""
-        if not (self.fits.revision or self._faults.revision or function.avoided):
+        if not (self.fits.revision or self._faults.revision or self._projects.revision or function.avoided):
             return function.requirements
         packages = self.fits.packages(function.profile, function.digest)
         exclusions = self._faults.exclusions(function.name)
-        return function.requirements._replace(packages=packages, avoided=function.avoided, exclusions=exclusions)
+        return function.requirements._replace(
+            packages=packages, avoided=function.avoided, exclusions=exclusions, project=self._projects.need_of(function)
+        )
 
     def may_lease(self, function: Function) -> bool:
         """Whether leases may take the calls of a function. Leases bypass the dispatcher, and so all constraints."""
@@ -241,7 +247,8 @@ class WaitingCalls:
     def update_places(self, out_count: int, idle_counts: Mapping[str, int]) -> None:
         """Adapt the number of places to the number of batches. `out_count`: the number of jobs that were sent;
         `idle_counts`: the number of idle leases, by queue."""
-        revision = (self.fits.revision, self._faults.revision, *self._faults.excluded)  # The last are for `may_lease`.
+        excluded = self._faults.excluded  # For `may_lease`.
+        revision = (self.fits.revision, self._faults.revision, self._projects.revision, *excluded)
         if self._placement_revision != revision:
             self._placement_revision = revision
             self._requeue_all()

@@ -173,7 +173,19 @@ WORDINGS = {
 }
 """In the order in which the sentences are shown."""
 
-CALL_FOLDER = Wording("calls have used relative paths in ", "to make them in your folder, use options(here=True)")
+_MOVE_CALLS = "start a node for these calls on your host, or use a shared disk"
+
+CALL_WORDINGS = {
+    Topic.PROJECT_FILES: Wording(
+        "calls run only on hosts that see your folder, because they use its files: ",
+        "to use all hosts, pass the data as arguments and results",
+    ),
+    Topic.PROJECT_COPY: WORDINGS[Topic.PROJECT_COPY],
+    Topic.OWN_COPY: Wording("calls have used a host's own files instead of yours, on ", _MOVE_CALLS),
+}
+"""For the notes that a client has of its calls."""
+
+CALL_FOLDER = Wording("calls have used relative paths in ", f"to use your folder, {_MOVE_CALLS}")
 """Calls have no run. Their processes print the sentence, and the client leaves out the repetitions."""
 
 

@@ -17,12 +17,14 @@ from contextlib import suppress
 
 from meshflow.attempts.attempt import AttemptEnd
 from meshflow.core.worker.pace import BYTES_PER_S
-from meshflow.packing.calls import Callee, Data, folder_of, pack_flat, with_current_folder
+from meshflow.packing.calls import Callee, Data, Result, folder_of, pack_flat, with_current_folder
 from meshflow.packing.references import ChainedArguments, load_references
 from meshflow.pickling.buffers import from_remainder, pack, unpack
 from meshflow.processes.runner import limited
 from meshflow.processes.runner.folder_note import CallCheck
 from meshflow.processes.runner.node_link import TaskClient
+from meshflow.processes.runner.reset import ProcessState
+from meshflow.protocol.directives import Start
 from meshflow.protocol.jobs import BatchJob
 from meshflow.protocol.outcomes import PLAIN
 from meshflow.protocol.records import State
@@ -58,13 +60,15 @@ class NotThere(Exception):
 
 
 class Callees:
-    """Functions by digest."""
+    """Functions by digest. `state` is moved to their folders, so that `$PWD` names them too."""
 
-    def __init__(self, max_leased_bytes: int = _MAX_LEASED_BYTES) -> None:
+    def __init__(self, state: ProcessState | None = None, max_leased_bytes: int = _MAX_LEASED_BYTES) -> None:
+        self._state = state
         self._max_leased_bytes = max_leased_bytes
         self._folder = folder_of(with_current_folder(""))
         """The initial working folder of calls, unless the function has another one."""
-        self._folder_check = CallCheck(os.fsdecode(self._folder))
+        self._node_folder = os.fsdecode(self._folder)
+        self._folder_check = CallCheck(self._node_folder)
         self._callees: dict[str, Callee] = {}
         self._leased: dict[str, int] = {}
         """The functions that only clients have sent, with the size of their code in bytes."""
@@ -75,7 +79,7 @@ class Callees:
         self._shared: dict[str, tuple[str, MemoryFile]] = {}
         """What `_split_code` has found: the digest of the function, and the file."""
 
-    def run_batch(
+    def make_calls(
         self,
         job: BatchJob,
         code: bytes | None,
@@ -83,9 +87,9 @@ class Callees:
         number: int,
         cells: "list[int] | memoryview[int]",
         client: TaskClient | None = None,
-    ) -> AttemptEnd:
-        """Make the calls of a job. The first time, the node sends the code of their function, too. A large result ends
-        the batch, and is in a file. A job with needs has a `client`.
+    ) -> list[Result]:
+        """Make the calls of a job, for `batch_end`. The first time, the node sends the code of their function, too. A
+        large result ends the batch. A job with needs has a `client`.
 
         Raises:
             OSError: there is no memory or descriptor for the file.
@@ -102,17 +106,18 @@ class Callees:
         data = load_references(job.code_data, files) if job.code_data else None
         assert not isinstance(data, ChainedArguments)
         self._leased.pop(digest, None)
-        max_bytes = job.max_inline_bytes or (_MAX_SENT_BYTES if job.is_fetched else 0)
-        callee = self._get(digest, code, data)
-        self._folder_check.begin(digest, callee.function)
+        callee = self._get(digest, code, data, may_move=job.directives.start is Start.ANYWHERE)
+        if job.directives.start is Start.ANYWHERE:
+            self._folder_check.begin(digest, callee.function)
         if client is not None:
             limited.announce_call(digest, job.needs, client)
-        *earlier, last = callee.run(calls, number, cells, max_bytes=max_bytes)
+        results = callee.run(calls, number, cells, max_bytes=_max_bytes(job))
         self._folder_check.end()
-        if not isinstance(last, bytes | MemoryFile) or not 0 < max_bytes < len(last):
-            return AttemptEnd(State.COMPLETED, PLAIN, pack_flat([*earlier, last]), None)
-        file = write_memory_file([last]) if isinstance(last, bytes) else last
-        return AttemptEnd(State.COMPLETED, PLAIN, file, None, earlier_results=pack_flat(earlier))
+        return results
+
+    def function_of(self, digest: str) -> object:
+        """The function whose calls were just made; None: it could not be loaded."""
+        return self._callees[digest].function
 
     def of_client(self, digest: str, code: bytes | None, data: Data | None = None) -> Callee:
         """A function from a client. The first time in a lease, the client sends its code, too."""
@@ -135,7 +140,7 @@ class Callees:
         for known in (self._leased, self._callees, self._data_codes, self._data_bytes, self._shared):
             known.clear()
 
-    def _get(self, digest: str, code: bytes | None, data: Data | None) -> Callee:
+    def _get(self, digest: str, code: bytes | None, data: Data | None, *, may_move: bool = True) -> Callee:
         if data is not None:
             code = self._data_codes[digest] = code or self._data_codes[digest]
             self._data_bytes[digest] = self._data_bytes.pop(digest, len(data))
@@ -147,7 +152,26 @@ class Callees:
             assert code is not None, digest
             folder = folder_of(digest)
             callee = self._callees[digest] = Callee(code, b"" if folder == self._folder else folder, data)
+        if (
+            may_move
+            and self._state is not None
+            and (wanted := callee.folder or self._node_folder) != self._state.folder
+        ):
+            self._state.move_to(wanted)
         return callee
+
+
+def batch_end(job: BatchJob, results: list[Result]) -> AttemptEnd:
+    """The end of a job with these results. A large one is in a file. Raises OSError without memory or descriptors."""
+    *earlier, last = results
+    if not isinstance(last, bytes | MemoryFile) or not 0 < _max_bytes(job) < len(last):
+        return AttemptEnd(State.COMPLETED, PLAIN, pack_flat(results), None)
+    file = write_memory_file([last]) if isinstance(last, bytes) else last
+    return AttemptEnd(State.COMPLETED, PLAIN, file, None, earlier_results=pack_flat(earlier))
+
+
+def _max_bytes(job: BatchJob) -> int:
+    return job.max_inline_bytes or (_MAX_SENT_BYTES if job.is_fetched else 0)
 
 
 def _split_code(digest: str, code: bytes) -> tuple[str, bytes, memoryview] | None:

@@ -40,7 +40,7 @@ NO_RELATIVE_FILE = re.compile(r"""(?=.*No such file)(?!.*shared object)(?!.*[\s'
 """One that misses a file, and names no absolute path. Shared libraries are not searched for in the current folder."""
 _RELATIVE = re.compile(r"""(?<![^\s'"=<>(])[\w.][\w./+-]*""")
 _OF_EARLIER_STEP = "the working folder of an earlier task is gone: it must return loaded data, not a lazy handle"
-_PATH_EVENTS = frozenset(("open", "os.listdir", "os.scandir", "os.mkdir", "os.chdir", "sqlite3.connect"))
+PATH_EVENTS = frozenset(("open", "os.listdir", "os.scandir", "os.mkdir", "os.chdir", "sqlite3.connect"))
 
 
 def missing_paths(error_text: str) -> list[str]:
@@ -93,7 +93,7 @@ class CallCheck:
         self._users = ""
 
     def _on_event(self, event: str, arguments: tuple[Any, ...]) -> None:
-        if self._users and (event in _PATH_EVENTS or event == "subprocess.Popen"):
+        if self._users and (event in PATH_EVENTS or event == "subprocess.Popen"):
             with suppress(Exception):  # It would be raised in the call.
                 if _is_relative(event, arguments, sys._getframe(1)) and posix.getcwd() == self._folder:
                     self._tell()

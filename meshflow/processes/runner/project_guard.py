@@ -57,7 +57,7 @@ class ProjectGuard:
         self.stand_in = StandIn(os.path.basename(project.path), (), ())
         self._list_project: Callable[[], Iterable[str]] = list
         self._settings: dict[str, str] = {}
-        self._roots = tuple([f"{path}/" for path in unseen if _is_specific(path)])
+        self._roots = roots_of(unseen)
         self._root_bytes = os.fsencode(self.stand_in.root)
         self._found = ""
         self._listed: set[str] = set()
@@ -81,10 +81,8 @@ class ProjectGuard:
         self._settings = {name: package for name, package in READ_ON_IMPORT.items() if name in names}
 
     def has_copy(self) -> bool:
-        """Whether this host has files with the project's names at its path. Not every use of them is noticed."""
-        root = f"{self.project.path}/"
-        names = (name for name in self.stand_in.names if not name.startswith("."))
-        return root in self._roots and any(os.path.exists(root + name) for name in names)
+        """As `has_copy_of`."""
+        return has_copy_of(self.project.path, self.stand_in.names, self._roots)
 
     def begin(self) -> None:
         """An attempt is about to be loaded, and the observer records it."""
@@ -145,10 +143,13 @@ class ProjectGuard:
         paths = [os.path.normpath(f"{self.stand_in.path}/{word}") for word in words]
         absolute = [word.rstrip(".:") for word in _WORD.findall(text) if word.startswith(self._roots)]
         with observer.paused():
-            self._found = self._found or next(self._project_files(map(_as_event, absolute)), "")
-            self._found = self._found or next(self._project_files(map(_as_event, paths)), "")
+            self._found = self._found or self.first_file([*absolute, *paths])
         if NO_RELATIVE_FILE.match(text):  # The project's host has the last word on the error.
             self._found = self._found or next(iter(words), _UNNAMED)
+
+    def first_file(self, paths: Iterable[str]) -> str:
+        """The first of these absolute paths that leads into the project, for people; empty: there is none."""
+        return next(self._project_files(map(_as_event, paths)), "")
 
     def check_result(self, pickled: bytes) -> None:
         """The path of the stand-in must not reach another task. Raises as `check`."""
@@ -259,6 +260,16 @@ class ProjectGuard:
         else:
             return ""
         return next(self._project_files(events), "")
+
+
+def roots_of(unseen: Iterable[str]) -> tuple[str, ...]:
+    """The beginnings of the absolute paths in these folders of a project."""
+    return tuple([f"{path}/" for path in unseen if _is_specific(path)])
+
+
+def has_copy_of(path: str, names: Iterable[str], roots: tuple[str, ...]) -> bool:
+    """Whether this host has files with a project's names at its path. Not every use of them is noticed."""
+    return f"{path}/" in roots and any(os.path.exists(f"{path}/{name}") for name in names if not name.startswith("."))
 
 
 def _as_event(path: str) -> Dependency:

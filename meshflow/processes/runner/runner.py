@@ -22,7 +22,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from time import time as wall_clock  # A task may replace `time.time`.
 from traceback import clear_frames
-from typing import assert_never
+from typing import TYPE_CHECKING, assert_never
 
 # This module does not use these imports, but nearly every task does. All task processes share the imports of the
 # fork server.
@@ -40,7 +40,7 @@ from meshflow.models import calling, task_context, task_notes
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.signal import TaskSignal
 from meshflow.packing import bundles
-from meshflow.packing.calls import FORK_S, Terminated, is_retryable
+from meshflow.packing.calls import FORK_S, Result, Terminated, is_retryable
 from meshflow.pickling import class_states
 from meshflow.pickling.error_copies import pickle_for_caller, pickle_for_log
 from meshflow.processes.ipc.fork_requests import ProcessSetup
@@ -84,6 +84,9 @@ from meshflow.system.shared_progress import BITS, HALT, STARTED, Progress
 from meshflow.system.usage import BUSY_S, Meter
 from meshflow.volumes import run_folders
 from meshflow.volumes.working_folder import spare
+
+if TYPE_CHECKING:
+    from meshflow.processes.runner.call_folder import CallFolder
 
 _FILES_S = 200e-6
 """After a shorter task that has completed, the search for open files would be a notable part of its cost. The next
@@ -158,11 +161,12 @@ class TaskRunner:
         self._node_name = misfit.node_name = node_name
         self._codes: dict[str, bytes] = {}
         self._bundles: dict[str, bundles.Bundle] = {}
-        self._callees = Callees()
         observer.prepare()
         self._state = ProcessState()
+        self._callees = Callees(self._state)
         self._folder_check = FolderCheck(self._state.folder)
         self._start = StartFolder(self._state)
+        self._call_folder: CallFolder | None = None
         self._taint = Taint()
         self._open_files = OpenFiles()
         self._import_log = ImportLog()
@@ -257,9 +261,7 @@ class TaskRunner:
             case ChainJob():
                 return self._run_chain(number, job, files, room_bytes)
             case BatchJob():
-                code = self._codes.pop(job.payload, None)
-                client = TaskClient(self._link, number) if job.needs != NO_NEEDS else None
-                end = self._run_calls(partial(self._callees.run_batch, job, code, files, number, self._cells, client))
+                end = self._run_calls(partial(self._batch, job, number, files))
             case LeaseJob():
                 end = self._run_calls(partial(self._lease, job))
             case _:
@@ -310,13 +312,34 @@ class TaskRunner:
     def _run_calls(self, body: Callable[[], AttemptEnd]) -> TimedEnd:
         """Run a batch or a lease. Calls may use the state that other calls of their program have left, as in a pool of
         processes."""
-        started_at = wall_clock()
+        started_at, folder = wall_clock(), self._state.folder
         try:
             ended = body()
         except BaseException as exc:
             ended = self._failure(exc, None)
+        if self._state.folder != folder:
+            self._state.move_to(folder)
         ended_at = wall_clock()
-        return TimedEnd(ended, started_at, ended_at, self._clean_up(ended_at - started_at))
+        is_spent = self._call_folder is not None and self._call_folder.is_spent
+        if is_spent:
+            self._start.close()
+        return TimedEnd(ended, started_at, ended_at, self._clean_up(ended_at - started_at) or is_spent)
+
+    def _batch(self, job: BatchJob, number: int, files: _Files) -> AttemptEnd:
+        client = TaskClient(self._link, number) if job.needs != NO_NEEDS else None
+
+        def make_calls() -> list[Result]:
+            code = self._codes.pop(job.payload, None)  # A batch that is returned at once leaves it for the next.
+            return self._callees.make_calls(job, code, files, number, self._cells, client)
+
+        if not job.project:
+            return calls.batch_end(job, make_calls())
+        if self._call_folder is None:
+            from meshflow.processes.runner.call_folder import CallFolder  # Only other hosts need it.
+
+            access = task_folders.access_without_waiting(self._link)
+            self._call_folder = CallFolder(self._start, self._state, self._callees, access)
+        return self._call_folder.run(job, make_calls)
 
     def _lease(self, job: LeaseJob) -> AttemptEnd:
         calls.serve(job.socket, job.attempt.task, self._callees, self._state.restore)

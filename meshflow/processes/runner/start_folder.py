@@ -44,7 +44,7 @@ class StartFolder:
         """Empty: it is not in the project either."""
         self.settings: dict[str, str] = {}
         """The files of `READ_ON_IMPORT` that the project has, by package."""
-        self._node_folder = state.folder
+        self.node_folder = state.folder
         self._state = state
         self._entered: tuple[object, ...] = ()
         self._may_fall_back = False
@@ -62,7 +62,7 @@ class StartFolder:
         self.settings = {}
         self._may_fall_back = not bundle.folder
         project = bundle.project
-        folder = self._node_folder
+        folder = self.node_folder
         if project is not None and start is not Start.NODE_FOLDER:
             folders = RunFolders(project.bound_folders, task_folders.access_without_waiting(node))
             if folders.sees_all and os.access(f"{project.path}/.", os.X_OK):
@@ -132,14 +132,14 @@ class StartFolder:
 
     def discarded(self, file: str) -> AttemptEnd:
         """The end of an attempt in a stand-in that has used this file."""
-        has_file = self._may_fall_back and os.path.lexists(os.path.join(self._node_folder, file))
+        has_file = self._may_fall_back and os.path.lexists(os.path.join(self.node_folder, file))
         error = ErrorInfo(is_in_node_folder=True) if has_file else None
         return AttemptEnd(State.QUEUED, Outcome(Cause.NEEDS_PROJECT, file, error=error), b"", None)
 
     def is_missing_from_project(self, error_text: str) -> bool:
         """Whether a task that has failed in the project with this text would find its file in the node's folder."""
         return self._may_fall_back and any(
-            os.path.exists(f"{self._node_folder}/{path}") and not os.path.exists(f"{self.project_path}/{path}")
+            os.path.exists(f"{self.node_folder}/{path}") and not os.path.exists(f"{self.project_path}/{path}")
             for path in missing_paths(error_text)
         )
 

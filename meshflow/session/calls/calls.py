@@ -94,7 +94,8 @@ class CallOptions(Struct):
     remake: bool = False
     """With `cache`: make the call again if its stored result was made with other versions of packages or programs."""
     here: bool = False
-    """On other hosts too, the call runs in the current folder of this program. It fails where this does not exist."""
+    """The call runs only in the current folder of this program. If its host has no node for the call, other hosts use
+    their own folder with this path, and the call fails where there is none."""
     retries: int = 0
     """How often a call is made again after an error or a timeout, on another host if possible."""
     retry_delay: float = 0.0
@@ -215,6 +216,8 @@ class PreparedFunction:
         self._held = None if managed_count == manager_proxies.pickled_count else function
         name = str(getattr(function, "__name__", "") or type(function).__name__)
         self._function = _function_record(digest, name, options, profile)
+        if options.here:
+            self._function = replace(self._function, here=current_folder())
         self._row_needs = None
         if options.resources:
             needs, self._row_needs = options.needs(name)

@@ -61,6 +61,7 @@ from meshflow.protocol.records import RunRecord
 from meshflow.protocol.structs import replace
 from meshflow.protocol.wire import decode_message, encode_message
 from meshflow.session.connection.call_cache import CallCache, KeyedCall
+from meshflow.session.connection.call_projects import CallProjects
 from meshflow.session.connection.call_results import CallFailed, settle, settle_batch
 from meshflow.session.connection.held_results import HeldResults, Remake
 from meshflow.session.connection.lease_socket import LeaseSocket
@@ -137,7 +138,8 @@ class ClientLoop:
         self._poll = select.poll()
         self._lease_socket = LeaseSocket(me, self._poll)
         self._uploads = Uploads(me)
-        self._caller = Caller(me, caller_settings, self._lease_socket.name, self._lease_socket, self._uploads.serialize)
+        leases = self._lease_socket
+        self._caller = Caller(me, caller_settings, leases.name, leases, self._uploads.serialize, CallProjects())
         self._results = HeldResults(me, self)
         self._transfers: Transfers | None = None
         self._transfer_messages: list[Effect] = []
@@ -646,8 +648,9 @@ class ClientLoop:
                         settle(call, False, CallFailed(f"call of {call.function.name!r} failed: {each.reason}"))
             else:
                 self._settle_batch(each)
-        while caller.faults.notes:
-            _LOG.warning("%s", caller.faults.notes.pop(0))
+        for found in (caller.faults.notes, caller.projects.notes):
+            while found:
+                _LOG.warning("%s", found.pop(0))
         if not self._is_nested:
             self._results.deliver()
 

@@ -7,7 +7,7 @@ import numpy
 from meshflow.ids import RunId
 from meshflow.packing.calls import dump_arguments, dump_function, load_results, unpack_flat
 from meshflow.pickling.buffers import pack_remainder
-from meshflow.processes.runner.calls import Callees
+from meshflow.processes.runner.calls import Callees, batch_end
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.jobs import BatchJob
 
@@ -27,7 +27,8 @@ def by_node(callees: Callees, digest: str, code: bytes | None, *calls: bytes) ->
     """What the calls of a batch return; by default there is one without arguments."""
     attempt, calls = Attempt(RunId("calls:x"), 1, 1, 1), calls or (dump_arguments(()),)
     job = BatchJob(attempt=attempt, name="", queue="", payload=digest, calls=calls)
-    return [value for _, value in load_results(unpack_flat(callees.run_batch(job, code, {}, 0, [0] * 8).value))]
+    ended = batch_end(job, callees.make_calls(job, code, {}, 0, [0] * 8))
+    return [value for _, value in load_results(unpack_flat(ended.value))]
 
 
 def by_client(callees: Callees, digest: str, code: bytes | None) -> object:
