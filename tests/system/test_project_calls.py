@@ -6,8 +6,8 @@ from textwrap import dedent, indent
 
 import pytest
 
-from tests.system.folder_idioms import FILES, USING_FILES, WITHOUT_FILES
-from tests.system.test_project_folder import HAS_COPY, Project, mesh, node_file, project  # noqa: F401
+from tests.system.folder_idioms import FILES, HEAD, USING_FILES, WITHOUT_FILES
+from tests.system.test_project_folder import HAS_COPY, PRELUDE, Project, mesh, node_file, project  # noqa: F401
 
 pytestmark = pytest.mark.system
 
@@ -43,6 +43,12 @@ def read(name="gain.txt"):
     note("read")
     return Path(name).read_text()
 """
+
+
+def program(project: Project, source: str) -> str:  # noqa: F811
+    """For `python -c`, which has no script, like a notebook."""
+    marks = str(project.marks)
+    return f"{HEAD}{PRELUDE.format(marks=marks)}MARKS = {marks!r}\n{CALLING}\n{source}".replace("__file__", "'.'")
 
 
 def call(project: Project, source: str, *, on_other=None, host="home"):  # noqa: F811
@@ -124,3 +130,26 @@ def test_a_file_that_only_the_folder_of_a_node_has_is_found(project, node_file):
 def test_calls_that_only_another_host_may_run_say_that_they_have_used_its_copy(project, submit):  # noqa: F811
     assert call(project, f"result = client.{submit}.result()", on_other=OUTDATED) == "0"
     assert f"{OWN_FILES} ({project.path}" in project.said
+
+
+def test_calls_start_in_the_project_on_another_host_that_sees_it(project):  # noqa: F811
+    (project.marks / "gain.txt").write_text("5")
+    project.path = str(project.marks)
+    source = "with meshflow.Client() as client, home_is_busy(client):\n    print(client.submit(read).result())"
+    assert project.python("-c", program(project, source)) == "5\n"
+    assert (project.hosts_of("read"), project.said) == (["other"], "")
+
+
+@pytest.mark.parametrize(
+    "expression",
+    [
+        "client.submit(lambda: __import__('colorsys').ONE_THIRD and 1).result()",
+        "client.submit(helper.one).result()",
+        "client.submit(lambda function: function(), helper.one).result()",
+        "meshflow.Executor(initializer=helper.one).submit(helper.one).result()",
+    ],
+)
+def test_the_modules_of_a_session_are_no_files_of_the_project(project, expression):  # noqa: F811
+    project.create("", FILES | {"helper.py": "def one():\n    return 1"})
+    source = f"import helper\nwith meshflow.Client() as client, home_is_busy(client):\n    print({expression})"
+    assert (project.python("-c", program(project, source)), project.said) == ("1\n", "")
