@@ -18,7 +18,7 @@ _FINDING_MESH = ("meshflow.network.", "meshflow.session.runs.session")
 _UNOBSERVED = (
     *LOADING_PARTS,
     *("meshflow.volumes.", "meshflow.notebooks.", "meshflow.containers.", "meshflow.dependencies.states"),
-    "meshflow.system.git_ignore",
+    *("meshflow.system.git_ignore", "meshflow.system.project_folder", "meshflow.system.folder_identity"),
     *_FINDING_MESH,
 )
 """These modules note their dependencies themselves, or have none."""

@@ -275,3 +275,14 @@ def test_a_failed_run_keeps_the_last_results_before_the_failure(mesh: RealMesh, 
     assert (failed.returncode, "invert[0]  x=4    completed  0.25" in failed.stdout) == (3, True), failed.stderr
     [kept] = tmp_path.iterdir()
     assert pickle.loads(kept.read_bytes()) == {"invert[0]": 0.25, "dark": bytes(100_000)}
+
+
+def test_a_retry_keeps_a_completed_flow_although_the_project_has_a_new_file(
+    mesh: RealMesh, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    text = "name: kept\ncomposing_flows:\n  - name: echo\n  - name: halves\n    after: [echo]\n"
+    failed = mesh.client().submit(mesh.write("kept.yaml", text), {"echo-value": "b", "halves-x": 0})
+    failed.wait(PATIENCE_S)
+    (tmp_path / "notes.txt").touch()
+    assert failed.retry({"halves-x": 2}).result("echo") == failed.result("echo")
