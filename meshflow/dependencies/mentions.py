@@ -30,12 +30,10 @@ _PLAIN_PROGRAMS = frozenset(
 _PYTHON = re.compile(r"python[\d.]*")
 _COMPUTED = re.compile(rf"{UNKNOWN}|\$_")
 _TEMPLATE_FIELD = re.compile(r"%[\d.]*[sdif]|(?<!\$)\{\w*(?::[\w.]*)?\}")
-_ENDING = re.compile(r"\*((?:[._-][\w-]+)*\.[A-Za-z]\w*)")
+_ENDING = re.compile(r"\*((?:[_-][\w-]*)?(?:\.[\w-]+)*\.[A-Za-z]\w*)")
 _INNER_CALL = re.compile(r"(?<![\w.])([\w.]+)\(([^()\n]{0,250})\)")
 _JOINING_CALLS = {"paste0": "", "str_c": "", "string": "", "file.path": "/", "here": "/", "joinpath": "/"}
 _MAX_NESTING = 4
-_MAX_DEPTH = 4
-"""A search of the whole project looks into so many levels of folders."""
 _WILDCARDS = re.compile(r"(?:[*?]|\[[^\]/]+\])+")
 _PATH = re.compile(r"[\w.*@+][^\n\0\"'`$;&|<>={}\\]{0,250}")
 _COMPUTED_FILE = re.compile(r"\w[\w.*+-]*\.[A-Za-z]\w*")
@@ -54,6 +52,8 @@ class Mentions:
     """What the code searches or lists."""
     guesses: set[str] = field(default_factory=set)
     """Patterns for names that the code computes, and words that may be folders."""
+    anywhere: set[str] = field(default_factory=set)
+    """Patterns that it searches in all folders."""
     endings: set[str] = field(default_factory=set)
     """What it appends to computed names, as it does for the sidecar of an input."""
     written: set[str] = field(default_factory=set)
@@ -71,6 +71,7 @@ class Mentions:
         self.names |= other.names
         self.patterns |= other.patterns
         self.guesses |= other.guesses
+        self.anywhere |= other.anywhere
         self.endings |= other.endings
         self.written |= other.written
         self.words |= other.words
@@ -79,7 +80,8 @@ class Mentions:
 
     def add_path(self, text: str) -> None:
         """Add a text that may be a path or a pattern, and may have `UNKNOWN` parts."""
-        text = _TEMPLATE_FIELD.sub(UNKNOWN, text)
+        if _TEMPLATE_FIELD.search(text):
+            self.add_path(_TEMPLATE_FIELD.sub(UNKNOWN, text))
         if "*" in text and not _COMPUTED.search(text):
             if "/" in text or "." in text:
                 self.add_pattern(text)
@@ -94,10 +96,10 @@ class Mentions:
     def add_pattern(self, text: str) -> None:
         """Add a pattern of `glob`. The result may match more files."""
         start, is_recursive, rest = text.partition("**")
-        if is_recursive and posixpath.normpath(start) == "." and "." in rest and "**" not in rest:
-            for depth in range(_MAX_DEPTH):
-                self.add_pattern("*/" * depth + rest.lstrip("/"))
-        elif is_recursive:
+        if is_recursive:
+            name = _WILDCARDS.sub("*", _COMPUTED.sub("*", rest.lstrip("/")))
+            if posixpath.normpath(start) == "." and "." in name and _normalized(name) == name:
+                self.anywhere.add(name)
             self.add_listing(posixpath.dirname(start))
         elif _COMPUTED.search(text):
             self.add_path(_WILDCARDS.sub(UNKNOWN, text))

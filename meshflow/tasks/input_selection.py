@@ -3,6 +3,7 @@
 Only a step whose volume is the project folder can get them. Any other step names those that the project has.
 """
 
+import glob
 import json
 import os
 import posixpath
@@ -11,6 +12,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import cache
+from itertools import islice
 from pathlib import PurePath
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -19,6 +21,7 @@ from meshflow.dependencies.mentions import EVERYTHING, CommandMentions, Mentions
 from meshflow.dependencies.named_files import WORD, read_text
 from meshflow.dependencies.scripts import _MAGIC, SUFFIXES, ScriptReader
 from meshflow.tasks import settings_files
+from meshflow.volumes.implicit_inputs import MAX_FILES
 from meshflow.volumes.keys import ALL, RESERVED, is_outside, is_tree
 from meshflow.volumes.patterns import Pattern, escape
 from meshflow.volumes.places import folder_of
@@ -28,6 +31,7 @@ if TYPE_CHECKING:
 
 _MAX_ABSENT = 40
 """Each attempt looks for so many files that do not exist at the submission."""
+_USUAL_DEPTH = 4
 _MAX_ENDINGS = 8
 _MAX_LISTED = 200
 
@@ -57,6 +61,7 @@ class InputSelector:
         self._copy_of = copy_of
         self._of_function: dict[int, Mentions] = {}
         self._of_script = cache(_of_script)
+        self._at_all_depths = cache(_at_all_depths)
         self._listed_in = cache(_listed_in)
         self._hidden_files = cache(settings_files.other_hidden_files)
         self._real = cache(os.path.realpath)
@@ -102,7 +107,8 @@ class InputSelector:
         copy = self._copy_of(project)
         if function is not None and (named := [name for name in found.names if name.endswith(SUFFIXES)]):
             copy = project  # The scripts of a function are read from the volume.
-            keys = tuple(ScriptReader(project, {}, project).read([("python", name) for name in named]))
+            commands = [("python" if name.endswith((".py", ".ipynb")) else "sh", name) for name in named]
+            keys = tuple(ScriptReader(project, {}, project).read(commands))
             found.names.update(keys)
         modules = frozenset(part for key in keys for part in key.removesuffix(".py").split("/"))
         scripts = {key: self._of_script(copy, key, modules) for key in keys}
@@ -190,7 +196,8 @@ class InputSelector:
 
     def _guesses(self, mentions: Mentions, top: str, declared: set[str]) -> set[str]:
         """Those that are in a folder of the project, and mean no file of the step."""
-        texts = filter(_is_key, mentions.guesses | settings_files.package_folders(mentions))
+        searched = {text for name in mentions.anywhere for text in self._at_all_depths(top, name)}
+        texts = filter(_is_key, mentions.guesses | searched | settings_files.package_folders(mentions))
         patterns = [Pattern(text) for text in texts if text.rstrip("/") not in {*mentions.written, *declared}]
         existing = [each for each in patterns if self._is_folder(f"{top}/{each.top}")]
         return {each.text for each in existing if not any(map(each.covers, declared))}
@@ -198,6 +205,13 @@ class InputSelector:
 
 def _is_key(path: str) -> bool:
     return not is_outside(path) and path.partition("/")[0] != RESERVED
+
+
+def _at_all_depths(top: str, name: str) -> set[str]:
+    """Patterns for a name in any folder: at the usual depths, and at those where the project has it now."""
+    found = islice(glob.iglob(f"**/{name}", root_dir=top, recursive=True), MAX_FILES + 1)
+    depths = {*range(_USUAL_DEPTH), *(path.count("/") - name.count("/") for path in found)}
+    return {"*/" * depth + name for depth in depths}
 
 
 def _listed_in(top: str, name: str) -> set[str]:

@@ -1,13 +1,14 @@
 """Chooses between the folder of a workflow script and the current folder above it, as in `run workflow/flow.py`.
 
-Invariant: the script's folder stays the project folder if it has any input or folder of an output, so no working
+Invariant: only a file that a step needs, and that the script's folder lacks, moves the project folder. So no working
 workflow is moved.
 """
 
 import glob
 import logging
 import os
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from operator import attrgetter
 from typing import TYPE_CHECKING
 
 from meshflow.dependencies import python_mentions
@@ -45,13 +46,16 @@ def root_above(folder: str, steps: Sequence["Step"], arguments: Mapping[str, obj
         current = above or current
     if current == "/" or not key_in(current, folder):
         return ""
-    for find_patterns in (_source_patterns, _other_patterns):
-        patterns = {*find_patterns(own, steps, arguments)}
-        if any(_has_match(folder, each) for each in patterns):
-            return ""
-        if any(_has_match(current, each) for each in patterns):
-            return current
-    return ""
+    sources = {*_source_patterns(own, steps, arguments)}
+    if any(_has_match(folder, each) for each in sources):
+        return ""
+    if any(_has_match(current, each) for each in sources):
+        return current
+    outputs = {text for step in own for name in step._outputs for text in name.patterns(step._known_values(arguments))}
+    needed = {*_named_files(own, outputs, arguments), *_top_folders(sources)}
+    if any(_has_match(folder, each) for each in (*needed, *_top_folders(outputs))):
+        return ""
+    return current if any(_has_match(current, each) for each in needed) else ""
 
 
 def warn_of_two_folders(folder: str, steps: Sequence["Step"], tasks: Sequence[BaseTask]) -> None:
@@ -76,20 +80,24 @@ def _on_default_volume(folder: str, steps: Sequence["Step"]) -> list["Step"]:
     return [step for step in steps if step.volume is None or (step.volume.name, step.volume.url) == ("project", folder)]
 
 
-def _other_patterns(own: Sequence["Step"], steps: Sequence["Step"], arguments: Mapping[str, object]) -> Iterator[str]:
-    """Weaker signs of the project folder: sheets, the files that commands name, and the folders of declared files."""
-    own = [step for step in own if step.has_files]
-    for step in steps if own else ():
-        sheets = step.declared_inputs if step._job_role == "builtin" else ()
-        yield from (glob.escape(sheet) for sheet in sheets if not is_outside(sheet))
-    for step in own:
-        values = step._known_values(arguments)
-        named = CommandMentions().read(step._foreseen_commands(values)).names
-        yield from (glob.escape(name) for name in named if not is_outside(name) and "." in name)
-        for text in [text for name in (*step._inputs, *step._outputs) for text in name.patterns(values)]:
-            top = Pattern(text.partition("/")[0])
-            if any(top.literals) and top.text not in (".", "..", "~"):
-                yield "*".join(map(glob.escape, top.literals))
+def _named_files(own: Sequence["Step"], outputs: Iterable[str], arguments: Mapping[str, object]) -> Iterator[str]:
+    """Patterns of `glob` for the files that the commands of steps name, and that no step writes."""
+    written = [*map(Pattern, outputs)]
+    for step in filter(attrgetter("has_files"), own):
+        found = CommandMentions().read(step._foreseen_commands(step._known_values(arguments)))
+        for name in found.names - found.written:
+            if (
+                "." in name
+                and not is_outside(name)
+                and not any(each.text == ALL or each.covers(name) for each in written)
+            ):
+                yield glob.escape(name)
+
+
+def _top_folders(paths: Iterable[str]) -> set[str]:
+    """The first folders of these relative paths, if they have no wildcards."""
+    tops = {path.partition("/")[0] for path in paths if "/" in path}
+    return {top for top in tops if top.strip(".~") and not glob.has_magic(top) and "$" not in top}
 
 
 def _source_patterns(own: Sequence["Step"], steps: Sequence["Step"], arguments: Mapping[str, object]) -> Iterator[str]:

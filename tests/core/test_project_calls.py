@@ -85,3 +85,14 @@ def test_a_call_that_has_missed_a_file_of_its_node_starts_in_the_folder_of_the_n
     calling, job = sent_to_other(SQUARE)
     give_back(calling, BOB, job, Outcome(Cause.NEEDS_PROJECT, error=ErrorInfo(is_in_node_folder=True)))
     assert [each.directives.start for each in calling.jobs(BOB)] == [Start.ANYWHERE]
+
+
+def test_closures_of_one_name_are_not_all_tried_in_vain():
+    calling, job = sent_to_other(Function("code 0", "read"))
+    for number in range(1, 9):
+        give_back(calling, BOB, job, USED)
+        calling.grant(BOB, 101 + number)
+        calling.add(b"a", function=Function(f"code {number}", "read"))
+        jobs = calling.jobs(BOB)
+        assert len(jobs) == (number < 8)
+        job = next(iter(jobs), None)

@@ -44,6 +44,8 @@ FILES = {
     "data/b.csv": "2\n",
     "data/deep/c.csv": "3\n",
     "data/deep/d.dat": "4\n",
+    "data/1/2/3/4/e.dat": "5\n",
+    "5%salt.txt": "",
     "conf/paths.json": '{"mask": "data/deep/d.dat"}',
     "conf/x.json": "[1]",
     "scripts/beside.cfg": "beside",
@@ -67,6 +69,8 @@ EXPRESSIONS = {
     "format": "[os.path.exists('data/{}.csv'.format(name)) for name in 'az']",
     "suffix": "Path('data/a.txt').with_suffix('.csv').exists()",
     "configured": "os.path.exists(json.load(open('conf/paths.json'))['mask'])",
+    "literal": "os.path.exists('5%salt.txt')",
+    "separator": "f'{len([])}' + '%s" + "-" * 60 + "' % 1",
     "anywhere": "sorted(Path().rglob('*.dat'))",
     "pattern": "sorted(glob.glob('data/*.csv'))",
     "question": "sorted(glob.glob('data/?.csv'))",
@@ -195,6 +199,14 @@ def test_a_step_that_lists_its_inputs_gets_no_others(client: Client, top: Path) 
     )
     assert "named (exclude.txt)" in notes(done)
     assert outputs(top) == {"top": b"a\n", "below": b"1\n", "named": b"a\n", "all": b"a.txt\nout\n"}
+
+
+def test_a_recursive_search_of_declared_inputs_does_not_stop_at_outputs(client: Client, top: Path) -> None:
+    write(top, {"scripts/find.py": "import glob\nprint(glob.glob('**/*.json', recursive=True))", "out/b.json": ""})
+    other = "ShellTask('other', 'touch out/b.json', outputs=['out/b.json'])()"
+    write(top, {"in/deep/a.json": ""})
+    completed(run(client, top, other, step("find", "$python scripts/find.py", "inputs=['in/']")))
+    assert outputs(top)["find"] == b"['in/deep/a.json']\n"
 
 
 def test_no_step_gets_old_outputs(client: Client, top: Path) -> None:
@@ -384,29 +396,24 @@ WRITE = "copy = ShellTask('copy', 'echo 1 > out/$sample', outputs=['out/$sample'
     "lines",
     [
         [step("a", "cat data/a.csv")],
-        [WRITE, "copy.map(read_rows('samples.csv'))"],
-        [WRITE, "copy(sample='a')"],
         [COPY, "task(lambda: copy(sample='a').result(), name='outer')()"],
         [
             COPY.replace("$sample", "new"),
             "copy(after=task(lambda: open('data/new.csv', 'w').write('1\\n'), name='new')())",
         ],
     ],
-    ids=["implicit input", "sheet", "folder of the output", "called step", "input that a task writes"],
+    ids=["implicit input", "called step", "input that a task writes"],
 )
 def test_a_script_in_a_subfolder_uses_the_top_without_a_declared_input_there(
     client: Client, top: Path, monkeypatch: pytest.MonkeyPatch, lines: list[str]
 ) -> None:
     monkeypatch.chdir(top)
-    write(top, {"samples.csv": "sample\na\n"})
-    if lines[-1] == "copy(sample='a')":
-        (top / "out").mkdir()
     completed(run(client, top / "workflow", *lines))
     assert outputs(top) == {"a": b"1\n"}
     assert not (top / "workflow/out").exists()
 
 
-def test_a_script_keeps_its_folder_if_it_has_written_there(
+def test_a_script_keeps_its_folder_if_its_steps_only_write(
     client: Client, top: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.chdir(top)
@@ -415,9 +422,10 @@ def test_a_script_keeps_its_folder_if_it_has_written_there(
     assert "'out/a'" in caplog.text
     caplog.clear()
 
-    write(top, {"samples.csv": "sample\na\n", "workflow/out/a": "old", "out/other": ""})
+    write(top, {"samples.csv": "sample\na\n", "out/a": "of the top"})
     completed(run(client, top / "workflow", WRITE, "copy.map(read_rows('samples.csv'))"))
     assert outputs(top / "workflow") == {"a": b"1\n"}
+    assert outputs(top) == {"a": b"of the top"}
     assert "out/a" not in caplog.text
 
 

@@ -5,6 +5,7 @@ As for tasks (`core/owner/project_placement.py`), both are learned from returned
 Invariant: a batch starts in a stand-in only if its calls could move to the client's host.
 """
 
+from collections import Counter
 from collections.abc import Iterable
 from typing import NamedTuple, Protocol
 
@@ -20,6 +21,9 @@ from meshflow.protocol.project import ProjectHost
 
 _MAX_REMEMBERED = 10_000
 """The limit for functions, and for notes. A program that creates a closure for each call has as many functions."""
+
+_MAX_CLOSURES = 8
+"""After so many functions of one name have moved, all of that name move. Otherwise each would be tried in vain."""
 
 _DIRECTIVES = {start: Directives(start=start) for start in Start}
 
@@ -59,20 +63,22 @@ class ProjectCalls:
         self._common: dict[ProjectHost, ProjectNeed] = {}
         self._needs: dict[_Kind, ProjectNeed | None] = {}
         """None: the function uses a file that only the folder of a node has."""
+        self._move_counts: Counter[str] = Counter()
+        self._needs_by_name: dict[str, ProjectNeed] = {}
         self._told: dict[tuple[Topic, str], None] = {}
         self._members: object = None
         self._can_move: dict[Constraints, bool] = {}
 
     def need_of(self, function: Function) -> ProjectNeed | None:
         """The constraint `project`."""
-        return self._needs.get(_kind_of(function))
+        return self._needs.get(_kind_of(function), self._needs_by_name.get(function.name))
 
     def start_of(self, function: Function, node: NodeId) -> tuple[bytes, Directives]:
         """The fields `project` and `directives` of a batch for this node."""
         source = self._source
         if source is None or self._dispatcher.host(node) == source.host or not (project := source.find(function)):
             return b"", NO_DIRECTIVES
-        is_known = _kind_of(function) in self._needs
+        is_known = self._is_known(function)
         need = self.need_of(function) if is_known else self._common_need(project.host)
         if need is None or not self._can_get(function.requirements._replace(project=need)):
             return project.encoded, NO_DIRECTIVES
@@ -91,8 +97,9 @@ class ProjectCalls:
         if node not in self._lacking[project.host]:
             self._lacking[project.host][node] = None
             self._rematch()
-        if _kind_of(function) not in self._needs:
+        if not self._is_known(function):
             self._learn(function, need)
+            self._count_move(function.name, need)
         if outcome.summary:
             self.tell([Note(Topic.PROJECT_FILES, f"{function.name!r} ({outcome.summary})", function.name)])
 
@@ -110,6 +117,15 @@ class ProjectCalls:
             if note.topic in notes.CALL_WORDINGS and key not in self._told and len(self._told) < _MAX_REMEMBERED:
                 self._told[key] = None
                 self.notes.append(notes.CALL_WORDINGS[note.topic].sentence([note.detail]))
+
+    def _is_known(self, function: Function) -> bool:
+        return _kind_of(function) in self._needs or function.name in self._needs_by_name
+
+    def _count_move(self, name: str, need: ProjectNeed) -> None:
+        if name in self._move_counts or len(self._move_counts) < _MAX_REMEMBERED:
+            self._move_counts[name] += 1
+        if self._move_counts[name] == _MAX_CLOSURES:
+            self._needs_by_name[name] = need
 
     def _common_need(self, host: ProjectHost) -> ProjectNeed:
         """Calls do not wait for a node on the client's host, because it need not have one."""

@@ -1,8 +1,9 @@
 """The control flow of a function, with its `try` and `with` blocks, as its byte code has it."""
 
 import dis
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
+from functools import cached_property
 from itertools import pairwise
 from types import CodeType
 from typing import Any
@@ -91,10 +92,15 @@ class ControlFlow:
 
     def statement(self, index: int) -> list[dis.Instruction]:
         """The instructions of the simple statement that contains this one."""
-        ends = [at for at, step in enumerate(self.steps) if step.opname.startswith(_STATEMENT_ENDS)]
-        start = max((at + 1 for at in ends if at < index), default=0)
-        end = min((at for at in ends if at >= index), default=index)
+        ends = self._statement_ends
+        at = bisect_left(ends, index)
+        start = ends[at - 1] + 1 if at else 0
+        end = ends[at] if at < len(ends) else index
         return self.steps[start : end + 1]
+
+    @cached_property
+    def _statement_ends(self) -> list[int]:
+        return [at for at, step in enumerate(self.steps) if step.opname.startswith(_STATEMENT_ENDS)]
 
     def running_handlers(self, index: int) -> tuple[int, ...]:
         """One number for each `except` or `finally` clause around the instruction that is handling an exception. Python
@@ -111,7 +117,7 @@ class ControlFlow:
 
     def is_discarded(self, index: int) -> bool:
         """Whether only `.result()` or `await` follows in the statement."""
-        for step in self.steps[index + 1 :]:
+        for step in map(self.steps.__getitem__, range(index + 1, len(self.steps))):
             is_result = step.opname in ("LOAD_METHOD", "LOAD_ATTR") or (step.opname.endswith("CALL") and not step.arg)
             is_await = step.opname in _AWAITS or (step.opname == "LOAD_CONST" and step.argval is None)
             if not (is_result or is_await or step.opname == "EXTENDED_ARG"):

@@ -6,7 +6,7 @@ warn.
 
 import dis
 from collections.abc import Iterable, Iterator, Sequence
-from functools import cache
+from functools import cache, lru_cache
 from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
 from itertools import chain, dropwhile
 from types import CodeType
@@ -147,6 +147,12 @@ class OwnCleanups:
             is_statement = not is_call or flow.is_discarded(index)
             if (is_statement and _HARMLESS.isdisjoint(names)) or not self._acting.isdisjoint(names):
                 yield code, step
+
+
+@lru_cache(maxsize=16)
+def own_cleanups(own_code: tuple[CodeType, ...]) -> OwnCleanups:
+    """The rows of a map share the analysis."""
+    return OwnCleanups(own_code)
 
 
 def _names_in(statement: list[dis.Instruction]) -> list[str]:
