@@ -59,6 +59,8 @@ class Mentions:
     written: set[str] = field(default_factory=set)
     words: set[str] = field(default_factory=set)
     """The names of programs and packages, among other words."""
+    subcommands: set[str] = field(default_factory=set)
+    """The first of several arguments of tools, as in `samtools index a.bam`."""
     uses_tools: bool = False
     """Whether it may use a program or package that looks for settings files."""
     started_scripts: list[str] = field(default_factory=list)
@@ -75,6 +77,7 @@ class Mentions:
         self.endings |= other.endings
         self.written |= other.written
         self.words |= other.words
+        self.subcommands |= other.subcommands
         self.inline_python |= other.inline_python
         self.uses_tools |= other.uses_tools
 
@@ -175,6 +178,8 @@ class CommandMentions:
         self._add_started_script(name, rest)
         is_own_python = _PYTHON.fullmatch(name) and "-m" not in rest[:2]  # Its imports tell.
         self.found.uses_tools |= not (name in _PLAIN_PROGRAMS or is_own_python)
+        if name not in _PLAIN_PROGRAMS and len(rest) > 1:
+            self.found.subcommands.add(rest[0])
         if name in ("cd", "pushd") and operands:
             self._folders.append(operands[0])
         if name == "mkdir":

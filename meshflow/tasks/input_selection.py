@@ -197,7 +197,8 @@ class InputSelector:
     def _guesses(self, mentions: Mentions, top: str, declared: set[str]) -> set[str]:
         """Those that are in a folder of the project, and mean no file of the step."""
         searched = {text for name in mentions.anywhere for text in self._at_all_depths(top, name)}
-        texts = filter(_is_key, mentions.guesses | searched | settings_files.package_folders(mentions))
+        commands = {f"{word}/" for word in mentions.subcommands if word.isalpha() and self._outputs_for(f"{word}/")}
+        texts = filter(_is_key, (mentions.guesses - commands) | searched | settings_files.package_folders(mentions))
         patterns = [Pattern(text) for text in texts if text.rstrip("/") not in {*mentions.written, *declared}]
         existing = [each for each in patterns if self._is_folder(f"{top}/{each.top}")]
         return {each.text for each in existing if not any(map(each.covers, declared))}

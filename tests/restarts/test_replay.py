@@ -396,7 +396,7 @@ def root(folder, x):
 
 def test_threads_do_not_swap_sleeps_of_different_lengths(story):
     story.start(SLEEPERS)
-    story.mesh.work_until(lambda: {"sleep_2", "go"} <= open_tasks(story.run) and story.effects == "remind")
+    story.mesh.work_until(lambda: story.effects == "remind" and open_tasks(story.run) - {"root"} == {"sleep_2", "go"})
     story.restart_at("go")
     story.mesh.work_until(lambda: "go on" in story.effects)
     assert story.effects == "remind go on"

@@ -242,8 +242,8 @@ def flow(queue: str):
 """
     project.write({"flow.py": flow})
     project.on("other").mkdir()
-    assert f"other hosts: other ({project.path}/out)" in project.submit("queue=other")
-    assert "other hosts" not in project.submit("queue=near")
+    assert f"instead of your files: outputs on other ({project.path}/out)" in project.submit("queue=other")
+    assert "instead of your files" not in project.submit("queue=near")
 
 
 def test_a_client_without_a_node_gets_the_result_file_and_the_executed_notebook(project):

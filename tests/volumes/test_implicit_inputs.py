@@ -209,6 +209,12 @@ def test_a_recursive_search_of_declared_inputs_does_not_stop_at_outputs(client: 
     assert outputs(top)["find"] == b"['in/deep/a.json']\n"
 
 
+def test_a_subcommand_is_not_taken_for_a_folder_of_outputs(client: Client, top: Path) -> None:
+    write(top, {"out/old": ""})
+    done = run(client, top, step("old", "true"), step("tool", "expr out : o"))
+    assert "have not got" not in notes(done)
+
+
 def test_no_step_gets_old_outputs(client: Client, top: Path) -> None:
     write(top, {"out/own": "old", "out/other": "old", "new.txt": "old"})
     done = run(
