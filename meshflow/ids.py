@@ -5,8 +5,9 @@ can be distinguished by the sender alone.
 """
 
 import random
-from hashlib import blake2b
 from typing import NewType
+
+from meshflow.hashes import blake2b
 
 NodeId = NewType("NodeId", str)
 """A node of the mesh, or a client of it: 16 hex digits, random, new at every start."""

@@ -15,7 +15,7 @@ import networkx
 from tests.source_tree import Module, check, functions, imports, module_of, modules, refuse
 
 LAYERS = (
-    *("errors", "ids", "version", "moved", "rare_collection", "passwords", "labels", "protocol/"),
+    *("errors", "hashes", "ids", "version", "moved", "rare_collection", "passwords", "labels", "protocol/"),
     *("jsonable", "strict_json", "event_log", "logger", "system/extras", "config/", "core/"),
     *("system/", "store/", "network/", "replication/", "values/"),
     *(
@@ -47,7 +47,17 @@ LAYERS = (
 )
 """All files and folders of the package. Each may import those before it, also for types, and none after it."""
 
-SIMULATED = ("errors", "ids", "version", "protocol/", "core/", "store/base.py", "store/memory.py", "testing/sim/")
+SIMULATED = (
+    "errors",
+    "ids",
+    "hashes",
+    "version",
+    "protocol/",
+    "core/",
+    "store/base.py",
+    "store/memory.py",
+    "testing/sim/",
+)
 """All that the simulator may import."""
 
 CORE_MODULES = (

@@ -5,9 +5,9 @@ process can make the spans from the logs of the run.
 """
 
 from collections.abc import Mapping
-from hashlib import blake2b
 from typing import NamedTuple
 
+from meshflow.hashes import blake2b
 from meshflow.ids import RunId
 
 PROTOCOL = "http/protobuf"

@@ -2,8 +2,8 @@
 
 import os
 import re
-from hashlib import blake2b
 
+from meshflow.hashes import blake2b
 from meshflow.interpreter.process_environment import OF_HOST
 from meshflow.protocol.dependencies import ABSENT, DIGITS, Dependency, Kind
 

@@ -7,8 +7,8 @@ from collections.abc import Container, Iterator
 from contextlib import suppress
 from fnmatch import fnmatchcase
 from functools import lru_cache
-from hashlib import blake2b
 
+from meshflow.hashes import blake2b
 from meshflow.interpreter import byte_code
 from meshflow.protocol.dependencies import ABSENT, DIGITS, FILE, FOLDER
 from meshflow.sources import shared_libraries

@@ -11,10 +11,10 @@ import sys
 from collections.abc import Iterable
 from contextlib import suppress
 from functools import cache, lru_cache
-from hashlib import blake2b
 
 from meshflow.dependencies import commands
 from meshflow.dependencies.paths import dependency_name
+from meshflow.hashes import blake2b
 from meshflow.interpreter.misfit import python_for_programs
 from meshflow.protocol.dependencies import DIGITS, PROGRAM, Dependency, Kind
 from meshflow.protocol.environment import COMMANDS_FOLDER

@@ -23,7 +23,6 @@ import os
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from hashlib import blake2b
 from importlib.machinery import EXTENSION_SUFFIXES
 from itertools import chain
 from operator import attrgetter
@@ -32,6 +31,7 @@ from pickle import PickleBuffer
 from types import CodeType, FunctionType, GetSetDescriptorType, MemberDescriptorType, ModuleType
 from typing import Any, NamedTuple, TypeVar
 
+from meshflow.hashes import blake2b
 from meshflow.interpreter import annotations, byte_code
 from meshflow.interpreter.loaded_modules import file_of, module_paths
 from meshflow.moved import stored_as

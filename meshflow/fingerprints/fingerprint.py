@@ -7,12 +7,12 @@ as it reaches them (`reach.py`).
 
 import os
 from collections.abc import Callable, Mapping
-from hashlib import blake2b
 from itertools import islice
 from typing import Any, NamedTuple, Protocol
 
 from meshflow.fingerprints.digest import Describer, digest_of
 from meshflow.fingerprints.reach import CURRENT_FOLDER, ENVIRONMENT, VARIABLE, Reach, reaching
+from meshflow.hashes import blake2b
 from meshflow.interpreter import process_environment
 from meshflow.interpreter.python_version import PYTHON
 from meshflow.pickling.initializer import Initialized

@@ -9,10 +9,10 @@ import re
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import lru_cache
-from hashlib import blake2b
 from types import CodeType
 from typing import Any
 
+from meshflow.hashes import blake2b
 from meshflow.interpreter import annotations, outline
 
 _LOADS = frozenset(dis.hasconst)

@@ -9,9 +9,9 @@ import sys
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import lru_cache
-from hashlib import blake2b
 from importlib.machinery import PathFinder
 
+from meshflow.hashes import blake2b
 from meshflow.interpreter import user_code
 from meshflow.interpreter.loaded_modules import INSTALLED, is_installed
 from meshflow.interpreter.python_version import PYTHON

@@ -4,7 +4,6 @@ The data of a program is named by its content. So a node that has it needs no se
 file it was sent with, and an array that has changed is never taken for the former one.
 """
 
-import hashlib
 import mmap
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
@@ -12,6 +11,7 @@ from weakref import WeakKeyDictionary
 
 import msgpack
 
+from meshflow import hashes
 from meshflow.pickling import buffers
 from meshflow.pickling.arrays import DeferredCall
 from meshflow.pickling.buffer_reuse import Span
@@ -71,7 +71,7 @@ class Section(NamedTuple):
         """The name of its content. The file is read only the first time. Raises OSError."""
         known = _digests.setdefault(self.file, {})
         if self[1:] not in known:
-            digest, piece = hashlib.sha256(), memoryview(bytearray(min(self.size_bytes, _SINGLE_BYTES)))
+            digest, piece = hashes.sha256(), memoryview(bytearray(min(self.size_bytes, _SINGLE_BYTES)))
             for start in range(0, self.size_bytes, len(piece)):
                 self.file.read_into(piece[: self.size_bytes - start], self.offset + start)
                 digest.update(piece[: self.size_bytes - start])

@@ -25,12 +25,12 @@ import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import cache, partial
-from hashlib import blake2b
 from itertools import count
 from types import BuiltinMethodType, FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 from weakref import WeakSet
 
+from meshflow.hashes import blake2b
 from meshflow.interpreter import user_code
 from meshflow.interpreter.import_hooks import once_imported
 from meshflow.interpreter.outline import Outline

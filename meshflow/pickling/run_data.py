@@ -12,11 +12,11 @@ import copy
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
-from hashlib import sha256
 from pickle import PickleBuffer
 from typing import Any
 
 from meshflow.errors import MeshflowError
+from meshflow.hashes import sha256
 from meshflow.pickling import pickler
 from meshflow.pickling.pickler import Large, TaskUnpickler
 from meshflow.protocol import wire

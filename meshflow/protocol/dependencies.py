@@ -8,10 +8,10 @@ import zlib
 from collections.abc import Sequence
 from datetime import UTC, datetime
 from enum import StrEnum
-from hashlib import blake2b
 from json import JSONEncoder, loads  # By name, because a task may have replaced them in their module.
 from typing import NamedTuple
 
+from meshflow.hashes import blake2b
 from meshflow.protocol import wire
 from meshflow.protocol.requests import Pickled
 

@@ -5,9 +5,9 @@ Its imports only save time: a job gives the same result in a process that was ma
 """
 
 from functools import lru_cache
-from hashlib import blake2b
 from typing import NamedTuple
 
+from meshflow.hashes import blake2b
 from meshflow.protocol import wire
 from meshflow.protocol.environment import Environment
 from meshflow.protocol.software import Software

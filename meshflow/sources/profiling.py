@@ -15,13 +15,13 @@ import os
 import sys
 from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import lru_cache
-from hashlib import blake2b
 from importlib.machinery import PathFinder
 from itertools import takewhile
 from pathlib import Path
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
+from meshflow.hashes import blake2b
 from meshflow.interpreter import outline, submitter_shell, user_code
 from meshflow.interpreter.installed_packages import software_for
 from meshflow.interpreter.loaded_modules import file_of, is_installed, spec_of, variable

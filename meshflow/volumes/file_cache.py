@@ -11,13 +11,13 @@ Invariants:
 3. Nothing depends on these copies: in case of doubt, files are read from their volumes.
 """
 
-import hashlib
 import os
 import tempfile
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
+from meshflow import hashes
 from meshflow.system.platforms import fcntl
 
 _FREE_SPACE_DIVISOR = 10
@@ -60,7 +60,7 @@ def has(sha256: str, size: int) -> bool:
 def copy(sha256: str, target: Path) -> bool:
     """Copy the file with this checksum into a new one. False: it is not here."""
     with suppress(OSError):
-        cached, digest = _folder() / sha256, hashlib.sha256()
+        cached, digest = _folder() / sha256, hashes.sha256()
         with cached.open("rb") as source, target.open("wb") as copied:
             while block := source.read(_BLOCK_BYTES):
                 digest.update(block)

@@ -15,7 +15,6 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import cache
-from hashlib import blake2b
 from pathlib import Path
 from tempfile import gettempdir
 from typing import NamedTuple, Self
@@ -23,6 +22,7 @@ from typing import NamedTuple, Self
 from meshflow.dependencies.observer import observer
 from meshflow.dependencies.states import status
 from meshflow.errors import MeshflowError, StopTask
+from meshflow.hashes import blake2b
 from meshflow.system import control_groups
 from meshflow.system.file_systems import is_local
 from meshflow.system.platforms import IS_LINUX, fcntl
