@@ -138,4 +138,9 @@ def named_arguments(call: WiredCall) -> Iterator[tuple[str, object]]:
 
 def code_of(task: BaseTask) -> CodeType | None:
     """None: the task has no plain function."""
-    return getattr(vars(task).get("_function"), "__code__", None)
+    return getattr(function_of(task), "__code__", None)
+
+
+def function_of(task: BaseTask) -> object:
+    """None: the task has none."""
+    return vars(task).get("_function")

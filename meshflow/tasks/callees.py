@@ -34,8 +34,13 @@ def find_callees(tasks: Iterable[BaseTask], project: str) -> list[tuple[list[Bas
 
 def own_functions(caller: Any) -> Iterator[FunctionType]:
     """The user's functions that a task may run in its own process, and so not those of its callees."""
+    return functions_in([caller._function, caller._arguments, caller._keywords])
+
+
+def functions_in(values: Iterable[object]) -> Iterator[FunctionType]:
+    """The same for a task that uses these values."""
     seen: dict[int, object] = {}
-    worklist = [caller._function, caller._arguments, caller._keywords]
+    worklist = [*values]
     for value in worklist:
         if id(value) in seen or _examples_of(value) is not None:
             continue
@@ -43,6 +48,11 @@ def own_functions(caller: Any) -> Iterator[FunctionType]:
         if type(value) is FunctionType and user_code.may_define(value):
             yield value
         worklist += _parts_of(value)
+
+
+def names_of_callees(function: FunctionType) -> Iterator[str]:
+    """The global names by which a function of the user refers to tasks."""
+    return (name for table, name in user_code.used_globals(function) if _examples_of(table[name]) is not None)
 
 
 def _search(caller: Any, project: str) -> list[BaseTask]:

@@ -376,6 +376,44 @@ def inner(folder):
     try: expose(folder)
     finally: close(folder)
 
+@task
+def leaf(folder):
+    try: 1 / (not is_first(folder))
+    finally: close(folder)
+
+@task
+def leaf_with_block(folder):
+    with guard(folder): 1 / (not is_first(folder))
+
+@task
+def aborting_leaf(folder):
+    if is_first(folder): abort(folder)
+
+@task
+def slow_leaf(folder):
+    try: work(folder)
+    finally: close(folder)
+
+@task
+def plain_leaf(folder):
+    close(folder)
+    with open(os.devnull):
+        if is_first(folder): raise OSError
+
+@task
+def fails_before_its_call(folder):
+    try: 1 / (not is_first(folder)); act(folder, "expose").result()
+    finally: close(folder)
+
+def shut(folder):
+    act(folder, "shut")
+
+@task
+def cleans_up_by_call(folder):
+    act(folder, "unlock").result()
+    try: expose(folder)
+    finally: shut(folder)
+
 async def guarded(folder):
     async def watch():
         try: await asyncio.Event().wait()
@@ -419,6 +457,22 @@ OPEN = "act(folder, 'open').result()\n    "
         (OPEN + "try: expose(folder)\n    finally: Shutter(folder)['state'] = 0", True),
         (OPEN + "try: expose(folder)\n    finally: print(Shutter(folder).shut())", True),
         (OPEN + "inner(folder).result()", True),
+        (OPEN + "leaf(folder).result()", True),
+        (OPEN + "return leaf(folder)", True),
+        (OPEN + "leaf(folder)", True),
+        (OPEN + "leaf.map([folder]).result()", True),
+        (OPEN + "leaf_with_block(folder).result()", True),
+        (OPEN + "aborting_leaf(folder).result()", True),
+        (OPEN + "fails_before_its_call(folder).result()", True),
+        (OPEN + "plain_leaf(folder).result()", False),
+        (OPEN + "cleans_up_by_call(folder).result()", False),
+        ("leaf(folder).result()", False),
+        ("is_first(folder); leaf(folder).result(); expose(folder)", False),
+        (OPEN + "try: expose(folder)\n    finally: print('close', file=open(os.devnull, 'w'))", True),
+        (OPEN + "try: expose(folder)\n    finally: print('over', file=sys.stderr, flush=True)", False),
+        (OPEN + "try: int('x' * is_first(folder) or 0)\n    except ValueError: close(folder); return 1 / 0", True),
+        (OPEN + "try: y = int('x' * is_first(folder) or 0)\n    except ValueError: close(folder)\n    return y", True),
+        ("try: int(x)\n    except ValueError: close(folder)\n    " + OPEN + "1 / (not is_first(folder))", False),
         ("with Shutter(folder): act(folder, 'open').result(); expose(folder)", True),
         (OPEN + "asyncio.run(guarded(folder))", True),
         (OPEN + "try: expose(folder)\n    finally: print(twice(1))", True),
@@ -456,6 +510,12 @@ def test_a_cleanup_without_a_call_is_reported(story, retries, body, is_reported)
     assert story.effects.count("open") <= 1
     if not retries:
         assert any("in its own code" in doubt for doubt in story.run.plan_retry().doubts) == is_reported
+
+
+def test_the_cleanup_of_a_cancelled_call_is_reported(story):
+    story.start(OWN_CLEANUP.format(retries=0, body=OPEN + "asyncio.run(asyncio.wait_for(slow_leaf(folder), 0.5))"))
+    assert story.finish() is State.FAILED
+    assert "may have cleaned up in its own code" in story.warnings
 
 
 def test_a_cleanup_without_a_call_is_reported_after_a_cancellation(story):

@@ -23,6 +23,7 @@ class ControlFlow:
         byte_code: Any = dis.Bytecode(code)
         self.steps: list[dis.Instruction] = [*byte_code]
         self._table = byte_code.exception_entries
+        self._constants = code.co_consts
 
     def index_at(self, offset: int) -> int:
         """The instruction at this offset. Prefixes belong to the instruction after them."""
@@ -97,6 +98,11 @@ class ControlFlow:
         start = ends[at - 1] + 1 if at else 0
         end = ends[at] if at < len(ends) else index
         return self.steps[start : end + 1]
+
+    def has_keyword(self, index: int, name: str) -> bool:
+        """Whether that statement passes an argument by this name."""
+        loads = [step.arg or 0 for step in self.statement(index) if step.opcode in dis.hasconst]
+        return any(isinstance(self._constants[each], tuple) and name in self._constants[each] for each in loads)
 
     @cached_property
     def _statement_ends(self) -> list[int]:

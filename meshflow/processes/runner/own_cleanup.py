@@ -1,4 +1,4 @@
-"""Finds clean-up that a caller may have done in its own code, as in `finally: shutter.close()`.
+"""Finds clean-up that a task may have done in its own code, as in `finally: shutter.close()`.
 
 Only a call tells the owner that earlier calls may be undone. So a retry or restart keeps them here, and the run must
 warn.
@@ -16,13 +16,15 @@ from meshflow.interpreter.loaded_modules import is_installed
 from meshflow.processes.runner.call_roles import Block, Checkpoint, Position
 from meshflow.processes.runner.control_flow import ControlFlow
 from meshflow.processes.runner.elapsed_time import LOGGERS, line_of, place_in
+from meshflow.tasks.callees import functions_in, names_of_callees
 
 _CLOSERS = frozenset(("ExitStack", "AsyncExitStack", "closing", "aclosing"))
 """Other context managers of libraries only undo their own start."""
 _EXITS = frozenset(("__exit__", "__aexit__"))
 
 _CONTAINER_METHODS = ("append", "extend", "add", "update", "setdefault", "sort", "pop")
-_PASSIVE = frozenset((*LOGGERS, "warn", "print_exc", "add_note", "sleep", "stdout", "stderr"))
+_STREAMS = frozenset(("stdout", "stderr"))
+_PASSIVE = _STREAMS.union(LOGGERS, ("warn", "print_exc", "add_note", "sleep"))
 _HARMLESS = _PASSIVE.union(_CONTAINER_METHODS, ("result", "wait", "cancel", "seed", "writerow"))
 """Outside of handlers, statements with these names only log, wait, or collect values."""
 
@@ -32,10 +34,15 @@ _Found = tuple[CodeType, dis.Instruction]
 
 
 class OwnCleanups:
-    """`own_code` has the functions that the task may run in its own process."""
+    """`own_code` has the functions that the task may run in its own process. Statements that lead to one of the
+    `callees` do not count, because the owner knows of their calls."""
 
-    def __init__(self, own_code: Sequence[CodeType]) -> None:
+    def __init__(self, own_code: Sequence[CodeType], callees: Iterable[str] = ()) -> None:
         self._codes = [code for own in own_code for code in byte_code.nested(own)]
+        self._calling = {*callees}
+        """With the names of the user's functions that refer to them."""
+        while new := {each.co_name for each in self._codes if self._calling & {*each.co_names}} - self._calling:
+            self._calling |= new
         self._acting: set[str] = set()
         """The names of the user's functions that have side effects."""
         while new := {each.co_name for each in self._codes if each.co_name not in self._acting and self._acts(each)}:
@@ -47,8 +54,23 @@ class OwnCleanups:
         """That of a clean-up before or after this error; empty: there is none. `has_entered_by_call`: a context
         manager has made a call at the start of its block."""
         in_handlers = self._in_handlers(error, counts_any_with=has_entered_by_call or self._has_acting_exit)
-        found = chain(in_handlers, self._before_error(error, checkpoint), self._in_coroutines(error))
-        return next((place_in(code, line_of(step)) for code, step in found), "")
+        after_caught_errors = self._after_caught_errors(error, checkpoint)
+        before_error = self._before_error(error, checkpoint)
+        return _first_place(chain(in_handlers, before_error, after_caught_errors, self._in_coroutines(error)))
+
+    def place_on_any_failure(self) -> str:
+        """The same for a task that has failed or was cancelled in another process."""
+        return _first_place(chain.from_iterable(map(self._on_any_failure, self._codes)))
+
+    def _on_any_failure(self, code: CodeType) -> Iterator[_Found]:
+        flow = ControlFlow(code)
+        counts_with = self._has_acting_exit or not _CLOSERS.isdisjoint(code.co_names)
+        is_unfinished = code is self._codes[0] and flow.always_raises(0, is_uncaught=False)
+        for index, step in enumerate(flow.steps):
+            is_exit = counts_with and step.opname == "WITH_EXCEPT_START"
+            is_reaction = self._is_action(flow, index) and _follows_failure(flow, index)
+            if is_exit or self._cleans_up(flow, index) or (is_reaction and not is_unfinished):
+                yield code, step
 
     def place_in_blocks(self, blocks: Iterable[Block]) -> str:
         """The same for the ends of these blocks."""
@@ -95,7 +117,9 @@ class OwnCleanups:
         if not flow.steps[index].opname.startswith(("CALL", "STORE_ATTR", "STORE_SUBSCR")):
             return False
         statement = flow.statement(index)
-        names = _names_in(statement)
+        names = _names_in(flow, index)
+        if not self._calling.isdisjoint(names):
+            return False
         is_passive = not _PASSIVE.isdisjoint(names) or statement[-1].opname == "RAISE_VARARGS"
         if is_passive and not any(code.co_name in names for code in self._codes):
             return False
@@ -103,7 +127,7 @@ class OwnCleanups:
 
     def _before_error(self, error: BaseException, checkpoint: Checkpoint) -> Iterator[_Found]:
         """A retry may take another path if the task has decided to fail, or has gone on after a failed call."""
-        passed = [*filter(_is_own, dropwhile(_is_own, _traceback(error)))]  # MeshFlow calls the task.
+        passed = _passed_in_task(error)
         is_decided = isinstance(error, SystemExit) or any(map(_is_raise, passed))
         if not isinstance(error, Exception | SystemExit) or not (is_decided or checkpoint.failed):
             return
@@ -123,6 +147,18 @@ class OwnCleanups:
             flow = ControlFlow(code)
             yield from self._actions(code, flow, flow.between([0], [flow.index_at(end)]))
 
+    def _after_caught_errors(self, error: BaseException, checkpoint: Checkpoint) -> Iterator[_Found]:
+        """In `except` clauses from which the task may have come to the error without another call."""
+        last_calls = dict(checkpoint.stack)
+        for code, offset in _passed_in_task(error) if isinstance(error, Exception) else ():
+            flow = ControlFlow(code)
+            last_call = flow.index_at(last_calls[code]) if code in last_calls else None
+            for index, step in enumerate(flow.steps):
+                if not (self._is_action(flow, index) and flow.running_handlers(index)):
+                    continue
+                if flow.between([index], [flow.index_at(offset)], avoiding=last_call):
+                    yield code, step
+
     def _acts(self, code: CodeType) -> bool:
         flow = ControlFlow(code)
         return any(self._actions(code, flow, range(len(flow.steps))))
@@ -137,26 +173,47 @@ class OwnCleanups:
         return any(any(self._actions(code, flow, flow.reachable(each, follows_exceptions=False))) for each in handlers)
 
     def _actions(self, code: CodeType, flow: ControlFlow, indices: Iterable[int]) -> Iterator[_Found]:
-        """Those that exist for their side effects, or call a function of the user that has some."""
-        for index in indices:
-            step = flow.steps[index]
-            is_call = step.opname.startswith("CALL")
-            if not is_call and step.opname != "STORE_ATTR":
-                continue
-            names = _names_in(flow.statement(index))
-            is_statement = not is_call or flow.is_discarded(index)
-            if (is_statement and _HARMLESS.isdisjoint(names)) or not self._acting.isdisjoint(names):
-                yield code, step
+        return ((code, flow.steps[index]) for index in indices if self._is_action(flow, index))
+
+    def _is_action(self, flow: ControlFlow, index: int) -> bool:
+        """Whether the instruction exists for its side effects, or calls a function of the user that has some."""
+        opname = flow.steps[index].opname
+        is_call = opname.startswith("CALL")
+        if not is_call and opname != "STORE_ATTR":
+            return False
+        names = _names_in(flow, index)
+        if not self._calling.isdisjoint(names):
+            return False
+        is_statement = not is_call or flow.is_discarded(index)
+        return (is_statement and _HARMLESS.isdisjoint(names)) or not self._acting.isdisjoint(names)
 
 
 @lru_cache(maxsize=16)
-def own_cleanups(own_code: tuple[CodeType, ...]) -> OwnCleanups:
+def own_cleanups(own_code: tuple[CodeType, ...], callees: frozenset[str] = frozenset()) -> OwnCleanups:
     """The rows of a map share the analysis."""
-    return OwnCleanups(own_code)
+    return OwnCleanups(own_code, callees)
 
 
-def _names_in(statement: list[dis.Instruction]) -> list[str]:
-    return [step.argval for step in statement if step.opname in _NAMES]
+def cleanup_in_callee(function: object) -> str:
+    """Where the task with this function may clean up without a call if it does not complete; empty: nowhere."""
+    functions = [*functions_in([function])]
+    callees = frozenset(name for each in functions for name in names_of_callees(each))
+    return own_cleanups(tuple(each.__code__ for each in functions), callees).place_on_any_failure()
+
+
+def _first_place(found: Iterable[_Found]) -> str:
+    return next((place_in(code, line_of(step)) for code, step in found), "")
+
+
+def _follows_failure(flow: ControlFlow, index: int) -> bool:
+    """Whether the instruction handles an exception, or comes after the decision to raise one."""
+    return bool(flow.running_handlers(index)) or flow.always_raises(index, is_uncaught=False)
+
+
+def _names_in(flow: ControlFlow, index: int) -> list[str]:
+    """In the statement of this instruction. With `file=`, `print` may write to a device."""
+    names = [step.argval for step in flow.statement(index) if step.opname in _NAMES]
+    return [name for name in names if name != "print"] if flow.has_keyword(index, "file") else names
 
 
 def _with_earlier_errors(error: BaseException) -> list[BaseException]:
@@ -177,6 +234,10 @@ def _traceback(error: BaseException) -> Iterator[Position]:
 
 def _passed(error: BaseException) -> Iterator[Position]:
     return filter(_is_own, _traceback(error))
+
+
+def _passed_in_task(error: BaseException) -> list[Position]:
+    return [*filter(_is_own, dropwhile(_is_own, _traceback(error)))]  # MeshFlow calls the task.
 
 
 def _is_own(position: Position) -> bool:

@@ -54,7 +54,7 @@ from meshflow.protocol.task_calls import (
     StartCall,
 )
 from meshflow.tasks.call_handle import CallHandle
-from meshflow.tasks.call_wiring import Scope, WiredCall, code_of, evaluated, wire_call
+from meshflow.tasks.call_wiring import Scope, WiredCall, code_of, evaluated, function_of, wire_call
 from meshflow.tasks.deferred_calls import DeferredCalls, WorkflowCall
 from meshflow.tasks.mapping import with_own_streams
 from meshflow.tasks.step import Step
@@ -106,6 +106,8 @@ class TaskCaller:
         self._guarded = GuardedCalls()
         self._with_effects: list[str] = []
         """The keys of all calls but waits."""
+        self._incomplete: dict[str, list[object]] = {}
+        """The functions of their tasks, until the task has seen that a call has completed."""
         self._has_undone = False
         """Whether a call may have undone others."""
         self._checkpoint = Checkpoint()
@@ -352,6 +354,7 @@ class TaskCaller:
             self._unused_waits[key] = None
         else:
             self._with_effects.append(key)
+            self._incomplete[key] = [*map(function_of, call.tasks)]
 
     def cancel(self, key: str) -> None:
         """End a call early. Its failure, and the failures that follow from it, count as read."""
@@ -452,6 +455,8 @@ class TaskCaller:
         if end.failure is not None:
             self._handled.add(end.failure.task)
             self._note_failure(key, is_raised=raises)
+        else:
+            self._incomplete.pop(key, None)
         return end
 
     def _completed(self, key: str) -> CallEnd:
@@ -520,8 +525,18 @@ class TaskCaller:
             return
         with _unobserved():
             has_entered = self._guarded.has_entered_by_call
-            place = self._own_cleanups.place(error, self._checkpoint, has_entered_by_call=has_entered)
+            place = self._cleanup_in_callees()
+            place = place or self._own_cleanups.place(error, self._checkpoint, has_entered_by_call=has_entered)
         self._warn_of_own_cleanup(place)
+
+    def _cleanup_in_callees(self) -> str:
+        """A call that has failed, or is about to be cancelled, may undo the calls before it."""
+        from meshflow.processes.runner.own_cleanup import cleanup_in_callee  # Most callers do not need it.
+
+        ends = self._ends.by_key
+        keys = [key for key in [*self._incomplete] if key not in ends or ends[key].failure is not None]
+        functions = {id(each): each for key in keys for each in self._incomplete.get(key, ())}
+        return next(filter(None, map(cleanup_in_callee, functions.values())), "")
 
     def await_cleanups(self, *, has_completed: bool = False) -> None:
         """Clean-up calls end before their caller: they may need its instrument, and a retry must follow them."""
