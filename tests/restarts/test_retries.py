@@ -283,6 +283,15 @@ def test_a_retry_that_makes_no_new_call_says_so(story):
     assert "kept the results of all its calls" in story.run.reason
 
 
+@pytest.mark.parametrize(("count", "said"), [(0, ""), (1, "repeated 'act'"), (3, "repeated 'act' and 2 more")])
+def test_a_retry_names_the_calls_that_it_has_kept(story, count, said):
+    body = f"for step in range({count}): act(folder, str(step)).result()\n    return flaky(folder, 'ship')"
+    story.start(CAUGHT.format(retries=1, body=body))
+    assert story.finish() is State.COMPLETED
+    (root,) = [task for dag in story.run.view().dags.values() for task in dag.tasks if task.name == "root"]
+    assert root.reason.partition("its retry has not ")[2] == said
+
+
 @pytest.mark.parametrize("is_removed", [False, True])
 def test_calls_that_update_one_database_do_not_invalidate_each_other_in_a_retry(story, is_removed):
     story.start("""

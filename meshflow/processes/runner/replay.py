@@ -88,6 +88,12 @@ class Replay:
         )
 
     @property
+    def kept_by_retry(self) -> list[str]:
+        """The keys of the calls of failed attempts that this attempt has found again."""
+        kept = [call for call in self.calls.values() if call.is_before_failure and not call.is_optional]
+        return [call.key for call in kept if call.key in self._found]
+
+    @property
     def is_behind(self) -> bool:
         """Whether an earlier attempt has come further."""
         return bool(self._missing) and self._latest_turn < math.inf

@@ -555,6 +555,7 @@ class TaskCaller:
             self._replay.finish(has_returned=ended.state is State.COMPLETED)
         if ended.state is State.COMPLETED:
             self._warn_of_leftovers()
+            ended = self._with_kept_calls(ended)
         if self._owner.is_stopped:
             outcome = Outcome(Cause.RUN_STOPPED, "its calls could not go on, because its run was ending")
             return AttemptEnd(
@@ -570,6 +571,16 @@ class TaskCaller:
         ):
             return replace(ended, outcome=ended.outcome.with_remark("its retry has kept the results of all its calls"))
         return self._without_own_traceback(ended) if ended.outcome.task else ended
+
+    def _with_kept_calls(self, ended: AttemptEnd) -> AttemptEnd:
+        """Unlike plain Python, `retries=` does not start from the top, and not every clean-up can be found."""
+        kept = () if self._replay is None else self._replay.kept_by_retry
+        names = dict.fromkeys(end.name for end in map(self._ends.by_key.get, kept) if end and end.failure is None)
+        if not names:
+            return ended
+        more = f" and {len(names) - 1} more" if len(names) > 1 else ""
+        summary = f"its retry has not repeated {next(iter(names))!r}{more}"
+        return replace(ended, outcome=ended.outcome.with_summary(summary))
 
     def _warn_of_leftovers(self) -> None:
         overtaken = [*self._ends.overtaken, *(self._replay.overtaken if self._replay else ())]
