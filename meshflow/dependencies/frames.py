@@ -19,6 +19,7 @@ _UNOBSERVED = (
     *LOADING_PARTS,
     *("meshflow.volumes.", "meshflow.notebooks.", "meshflow.containers.", "meshflow.dependencies.states"),
     *("meshflow.system.git_ignore", "meshflow.system.project_folder", "meshflow.system.folder_identity"),
+    "meshflow.session.connection.call_projects",
     *_FINDING_MESH,
 )
 """These modules note their dependencies themselves, or have none."""

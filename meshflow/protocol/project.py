@@ -47,3 +47,7 @@ class Project(Struct, tag=245):
     def host(self) -> ProjectHost:
         """For the owners of its dag runs."""
         return ProjectHost(self.bound_folders[0].place, self.queues)
+
+
+behind_stand_ins: dict[str, Project] = {}
+"""In a task process: the projects by the paths of their stand-ins, for the calls of a task's own client."""

@@ -153,3 +153,34 @@ def test_the_modules_of_a_session_are_no_files_of_the_project(project, expressio
     project.create("", FILES | {"helper.py": "def one():\n    return 1"})
     source = f"import helper\nwith meshflow.Client() as client, home_is_busy(client):\n    print({expression})"
     assert (project.python("-c", program(project, source)), project.said) == ("1\n", "")
+
+
+NESTED = """
+def look():
+    note("look")
+    return os.path.exists("gain.txt") and Path("gain.txt").read_text()
+
+@task(queue={queue!r})
+def outer():
+    note("outer")
+    with meshflow.Client() as client:
+        return {call}
+
+@workflow
+def main():
+    return outer()
+"""
+
+
+def test_a_call_of_a_task_in_the_project_moves_there(project):  # noqa: F811
+    source = NESTED.format(queue="near", call="first_on_other(client, {'': lambda: client.submit(look)})['']")
+    project.create(f"MARKS = {str(project.marks)!r}\n{CALLING}{source}")
+    assert project.submit() == "2"
+    assert project.hosts_of("look") == ["other", "home"]
+
+
+def test_a_call_of_a_task_in_a_stand_in_starts_in_the_project(project):  # noqa: F811
+    source = NESTED.format(queue="task", call="client.options(queue='near').submit(look).result()")
+    project.create(f"import meshflow\n{source}")
+    assert project.submit(first_on_other=["outer"]) == "2"
+    assert (project.hosts_of("outer"), project.hosts_of("look")) == (["other"], ["home"])

@@ -22,7 +22,7 @@ from meshflow.protocol.directives import Start
 from meshflow.protocol.graph import WorkflowSpec
 from meshflow.protocol.jobs import SingleJob
 from meshflow.protocol.outcomes import Cause, ErrorInfo, Note, Outcome, Topic
-from meshflow.protocol.project import READ_ON_IMPORT, Project
+from meshflow.protocol.project import READ_ON_IMPORT, Project, behind_stand_ins
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import GetBlob
 from meshflow.system.error_analysis import foreign_text
@@ -110,6 +110,7 @@ class StartFolder:
             guard = self._own_guard = ProjectGuard(project, unseen)
             states.stand_ins[guard.stand_in.path] = project.path
         guard.serve(project, partial(_names_on_server, folders, project.path))
+        behind_stand_ins[guard.stand_in.path] = project
         self._guarded_run = ""
         return guard
 

@@ -8,7 +8,7 @@ from meshflow.core.caller.call_batches import Function
 from meshflow.core.caller.project_calls import CallProject
 from meshflow.packing.calls import folder_of
 from meshflow.protocol import wire
-from meshflow.session.connection.task_slot import is_task_process
+from meshflow.protocol.project import behind_stand_ins
 from meshflow.sources import program
 
 _MAX_NAMES = 200
@@ -22,11 +22,10 @@ class CallProjects:
         self.host = socket.gethostname()
 
     def find(self, function: Function) -> CallProject | None:
-        """The folder in which a function was submitted, with its present names. A task has none to give, because it
-        may be in a stand-in, and would depend on the list of its folder."""
-        if is_task_process():
-            return None
+        """The folder in which a function was submitted, with its present names."""
         folder = function.here or os.fsdecode(folder_of(function.digest))
+        if (project := behind_stand_ins.get(folder)) is not None:
+            return CallProject(project.host, wire.encode(project))
         try:
             found = os.stat(folder)
         except OSError:
