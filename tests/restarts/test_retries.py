@@ -277,6 +277,27 @@ def test_a_retry_repeats_a_called_workflow_that_has_cleaned_up(story):
     assert story.effects == "open glitch close open glitch close"
 
 
+@pytest.mark.parametrize("retries", [0, 1])
+@pytest.mark.parametrize(
+    ("body", "is_reported"),
+    [
+        ("try: WORK\n    finally: act(folder, 'close').result()", True),
+        ("try: WORK\n    except Declined: act(folder, 'close').result(); raise", True),
+        ("act(folder, 'lock').result()\n    try: WORK\n    finally: act(folder, 'unlock').result()", False),
+        ("with locked(folder): WORK", False),
+    ],
+)
+def test_a_callee_that_has_set_nothing_up_may_clean_up_for_its_caller(story, retries, body, is_reported):
+    body = body.replace("WORK", "act(folder, 'dark').result(); flaky(folder, 'expose').result()")
+    inner = f"\n@task\ndef inner(folder):\n    {body}\n"
+    story.start(inner + CAUGHT.format(retries=retries, body="act(folder, 'open').result(); inner(folder).result()"))
+    if not retries:
+        story.finish()
+        story.retry()
+    assert story.finish() is State.COMPLETED
+    assert ("check their side effects" in story.warnings) == is_reported
+
+
 def test_a_retry_that_makes_no_new_call_says_so(story):
     story.start(CAUGHT.format(retries=1, body="assert not act(folder, 'poll').result()"))
     assert (story.finish(), story.effects) == (State.FAILED, "poll")
@@ -404,6 +425,12 @@ def slow_leaf(folder):
     finally: close(folder)
 
 @task
+def closes_its_file(folder):
+    file = open(os.devnull)
+    try: 1 / (not is_first(folder))
+    finally: file.close()
+
+@task
 def plain_leaf(folder):
     close(folder)
     with open(os.devnull):
@@ -474,6 +501,8 @@ OPEN = "act(folder, 'open').result()\n    "
         (OPEN + "aborting_leaf(folder).result()", True),
         (OPEN + "fails_before_its_call(folder).result()", True),
         (OPEN + "plain_leaf(folder).result()", False),
+        (OPEN + "closes_its_file(folder).result()", False),
+        (OPEN + "file = open(os.devnull, 'w')\n    try: expose(folder)\n    finally: file.write('close')", True),
         (OPEN + "cleans_up_by_call(folder).result()", False),
         ("leaf(folder).result()", False),
         ("is_first(folder); leaf(folder).result(); expose(folder)", False),
@@ -519,6 +548,12 @@ def test_a_cleanup_without_a_call_is_reported(story, retries, body, is_reported)
     assert story.effects.count("open") <= 1
     if not retries:
         assert any("in its own code" in doubt for doubt in story.run.plan_retry().doubts) == is_reported
+
+
+def test_the_cleanup_of_a_callee_does_not_hide_that_of_its_caller(story):
+    story.start(OWN_CLEANUP.format(retries=0, body=OPEN + "try: leaf(folder).result()\n    finally: close(folder)"))
+    story.finish()
+    assert story.warnings.count("of flow.py") == 2
 
 
 def test_the_cleanup_of_a_cancelled_call_is_reported(story):

@@ -34,11 +34,11 @@ class CaughtFailures(NamedTuple):
 
 
 def undoes_outer_calls(calls: Iterable[CallSummary]) -> bool:
-    """Whether a caller with these calls has cleaned up before it had anything of its own to undo."""
+    """Whether a caller with these calls has cleaned up without having set anything up before its `try` block."""
     for call in calls:
         if call.undoes_earlier or (call.facts is not None and call.facts.may_undo):
             return True
-        if call.has_completed:
+        if call.has_completed and not (call.facts is not None and call.facts.is_guarded):
             break
     return False
 

@@ -28,6 +28,10 @@ _PASSIVE = _STREAMS.union(LOGGERS, ("warn", "print_exc", "add_note", "sleep"))
 _HARMLESS = _PASSIVE.union(_CONTAINER_METHODS, ("result", "wait", "cancel", "seed", "writerow"))
 """Outside of handlers, statements with these names only log, wait, or collect values."""
 
+_OPENERS = frozenset(("open", "connect", "cursor", "tqdm", "File", "Dataset"))
+_RELEASES = frozenset(("close", "flush", "commit", "rollback"))
+"""A function that has got an object from an opener only undoes its own start with these methods."""
+
 _NAMES = ("LOAD_GLOBAL", "LOAD_ATTR", "LOAD_METHOD")
 
 _Found = tuple[CodeType, dis.Instruction]
@@ -118,7 +122,7 @@ class OwnCleanups:
             return False
         statement = flow.statement(index)
         names = _names_in(flow, index)
-        if not self._calling.isdisjoint(names):
+        if not self._calling.isdisjoint(names) or _releases_own_file(flow, index):
             return False
         is_passive = not _PASSIVE.isdisjoint(names) or statement[-1].opname == "RAISE_VARARGS"
         if is_passive and not any(code.co_name in names for code in self._codes):
@@ -182,7 +186,7 @@ class OwnCleanups:
         if not is_call and opname != "STORE_ATTR":
             return False
         names = _names_in(flow, index)
-        if not self._calling.isdisjoint(names):
+        if not self._calling.isdisjoint(names) or _releases_own_file(flow, index):
             return False
         is_statement = not is_call or flow.is_discarded(index)
         return (is_statement and _HARMLESS.isdisjoint(names)) or not self._acting.isdisjoint(names)
@@ -203,6 +207,16 @@ def cleanup_in_callee(function: object) -> str:
 
 def _first_place(found: Iterable[_Found]) -> str:
     return next((place_in(code, line_of(step)) for code, step in found), "")
+
+
+def _releases_own_file(flow: ControlFlow, index: int) -> bool:
+    """As in `file.close()` after `file = open(...)`."""
+    names = _names_in(flow, index)
+    if len(names) != 1 or names[0] not in _RELEASES:
+        return False
+    variables = [step.argval for step in flow.statement(index) if step.opname.startswith("LOAD_FAST")]
+    stores = [at for at, step in enumerate(flow.steps) if step.opname == "STORE_FAST" and step.argval in variables]
+    return any(not _OPENERS.isdisjoint(_names_in(flow, at)) for at in stores)
 
 
 def _follows_failure(flow: ControlFlow, index: int) -> bool:

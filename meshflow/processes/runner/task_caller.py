@@ -265,6 +265,8 @@ class TaskCaller:
 
     def _pack(self, call: WiredCall, identity: Identity, fingerprints: Fingerprints, role: Role) -> StartCall:
         facts = self._describer.facts(call, role, self._now())
+        if role.has_handlers and self._checkpoint.is_guarded:
+            facts = replace(facts, is_guarded=True)
         if role.has_handlers and self._with_effects and not call.is_wait and (blocks := self._checkpoint.blocks):
             facts = replace(facts, own_cleanup=self._own_cleanups.place_in_blocks(blocks))
         return self._requests.request(call, identity, fingerprints, facts)
@@ -525,9 +527,10 @@ class TaskCaller:
             return
         with _unobserved():
             has_entered = self._guarded.has_entered_by_call
-            place = self._cleanup_in_callees()
-            place = place or self._own_cleanups.place(error, self._checkpoint, has_entered_by_call=has_entered)
-        self._warn_of_own_cleanup(place)
+            own_place = self._own_cleanups.place(error, self._checkpoint, has_entered_by_call=has_entered)
+            place_in_callee = self._cleanup_in_callees()
+        self._warn_of_own_cleanup(own_place)
+        self._warn_of_own_cleanup(place_in_callee)
 
     def _cleanup_in_callees(self) -> str:
         """A call that has failed, or is about to be cancelled, may undo the calls before it."""
