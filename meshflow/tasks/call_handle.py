@@ -42,7 +42,7 @@ class CallHandle(TableHandle[T]):
         if timeout is not None:
             raise UsageError(
                 f"the .result() of task {self._name!r} takes no timeout; give the task the option, as in "
-                f"TASK.options(timeout={timeout!r})(...), and catch TimeoutError"
+                f"TASK.options(timeout={timeout!r})(...) or wait_for(..., timeout={timeout!r}), and catch TimeoutError"
             )
         value: T = PartOf(self._name, self._path).value_in({self._name: self._calls.result(self._key)})
         return value
