@@ -22,6 +22,7 @@ LONG_QUESTIONS = (
     "hundred_nodes",
     "lost_hosts",
     "served_folders",
+    "project_folder",
     "durable_loop",
     "waiting_orders",
     "shared_limit",
