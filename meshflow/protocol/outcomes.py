@@ -157,6 +157,8 @@ class Topic(Enum):
     FOLDER = "folder"
     PROJECT_FILES = "project_files"
     PROJECT_COPY = "project_copy"
+    """With NEEDS_PROJECT: only the host's copy is the reason, which any process of the host may have used."""
+    CHANGED_COPY = "changed_copy"
     MISSED_FILE = "missed_file"
     SHELL_VARIABLE = "shell_variable"
     SHELL_SETTING = "shell_setting"

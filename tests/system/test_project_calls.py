@@ -84,9 +84,10 @@ def test_idioms_give_what_they_give_in_the_program(project, copy, options):  # n
     assert project.files("other") | script == on_other | script
     assert not [each for each in project.hosts["other"].home.iterdir() if not each.name.startswith(".")]
     if options != "here=True":
-        assert {name: project.hosts_of(name) for name in WITHOUT_FILES} == {name: ["other"] for name in WITHOUT_FILES}
         assert MOVED in project.said
-        assert project.said.count(HAS_COPY) == bool(copy)
+    if options != "here=True" and not copy:  # The use of a copy also discards the calls that run beside it.
+        assert {name: project.hosts_of(name) for name in WITHOUT_FILES} == {name: ["other"] for name in WITHOUT_FILES}
+        assert HAS_COPY not in project.said
 
 
 def test_the_other_calls_of_a_function_do_not_try_the_stand_in_again(project):  # noqa: F811

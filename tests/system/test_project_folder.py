@@ -181,9 +181,10 @@ def test_idioms_give_what_they_give_in_the_shell(reference, way):
         found = json.loads(project.python("flow.py", way))
     else:
         found = project.submit(f"way={way}", first_on_other=IDIOMS)  # Equal tasks would be remembered.
-        assert {name: project.hosts_of(name) for name in WITHOUT_FILES} == {name: ["other"] for name in WITHOUT_FILES}
         assert project.said.count(MOVED) == 1
-        assert project.said.count(HAS_COPY) == (way == "outdated copy")
+    if way == "no folder":  # The use of a copy also discards the attempts that run beside it.
+        assert {name: project.hosts_of(name) for name in WITHOUT_FILES} == {name: ["other"] for name in WITHOUT_FILES}
+        assert HAS_COPY not in project.said
 
     assert found == results
     assert project.files() == files

@@ -87,6 +87,7 @@ class ProjectCalls:
 
     def note_returned(self, function: Function, node: NodeId, outcome: Outcome) -> None:
         """A node has returned calls with the cause `NEEDS_PROJECT`."""
+        self.tell(outcome.notes)
         project = self._source.find(function) if self._source else None
         if project is None:  # The folder was removed.
             return

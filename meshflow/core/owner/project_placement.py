@@ -19,6 +19,8 @@ from meshflow.protocol.project import ProjectHost
 _SECTION = "project "
 _FIELD_COUNT = 3
 _MAX_REMEMBERED = 100
+_MAX_DOUBTS = 32
+"""After so many tasks of a kind were returned for the use of a copy, the kind moves. The bound limits the lost work."""
 
 
 class ProjectPlacement:
@@ -37,6 +39,9 @@ class ProjectPlacement:
         self._files: dict[str, str] = {}
         """By kind, the file that has shown its need."""
         self._told: dict[str, None] = {}
+        self._told_of_hosts: dict[tuple[Topic, str], None] = {}
+        self._doubts: dict[str, dict[int, None]] = {}
+        """By kind, the tasks that were returned once, although another process may have used the copy."""
         self._with_node_files: dict[str, None] = {}
         """The kinds that have looked for a file which only the folder of some node has."""
         self._in_node_folder: dict[int, None] = {}
@@ -98,6 +103,9 @@ class ProjectPlacement:
 
     def note_returned(self, task: int, kind: str, node: NodeId, outcome: Outcome) -> bool:
         """A node that does not see the project has returned a task. Returns whether its kind has a new constraint."""
+        self._pass_on(outcome.notes)
+        if self._may_be_false_alarm(task, kind, outcome):
+            return False
         if node not in self._lacking:
             self._lacking[node] = None
             self._rematch()
@@ -110,6 +118,23 @@ class ProjectPlacement:
             self._told[kind] = None
             self.notes.append(Note(Topic.PROJECT_FILES, f"{kind!r} ({self._files[kind]})", kind))
         return is_new
+
+    def _pass_on(self, notes: tuple[Note, ...]) -> None:
+        for note in notes:
+            key = note.topic, note.step or note.detail
+            if key not in self._told_of_hosts:
+                self._told_of_hosts[key] = None
+                self.notes.append(note)
+
+    def _may_be_false_alarm(self, task: int, kind: str, outcome: Outcome) -> bool:
+        """One task that uses a copy would otherwise move all kinds that run beside it."""
+        if not outcome.summary or all(note.topic is not Topic.PROJECT_COPY for note in outcome.notes):
+            return False
+        doubts = self._doubts.setdefault(kind, {})
+        if task in doubts or len(doubts) >= _MAX_DOUBTS:
+            return False
+        doubts[task] = None
+        return True
 
     def note_unfit(self, task: int, kind: str, node: NodeId) -> None:
         """A node cannot load the code of a task."""

@@ -119,7 +119,11 @@ WORDINGS = {
     ),
     Topic.PROJECT_COPY: Wording(
         "hosts have another folder at the project's path: ",
-        "compiled code and programs may use it by an absolute path; if it is a copy, remove or rename it",
+        "work avoids such a host if anything uses that folder, or if it cannot be watched; remove or rename a copy",
+    ),
+    Topic.CHANGED_COPY: Wording(
+        "discarded attempts have changed files on other hosts: ",
+        "the work was repeated in your folder, so remove or restore these files",
     ),
     Topic.MISSED_FILE: Wording("steps have not got files that the project has: ", "declare them in inputs="),
     Topic.SHELL_VARIABLE: Wording(
@@ -181,6 +185,7 @@ CALL_WORDINGS = {
         "to use all hosts, pass the data as arguments and results",
     ),
     Topic.PROJECT_COPY: WORDINGS[Topic.PROJECT_COPY],
+    Topic.CHANGED_COPY: WORDINGS[Topic.CHANGED_COPY],
     Topic.OWN_COPY: Wording("calls have used a host's own files instead of yours, on ", _MOVE_CALLS),
 }
 """For the notes that a client has of its calls."""

@@ -16,7 +16,7 @@ from meshflow.dependencies.paths import dependency_name
 from meshflow.packing.calls import Result, remote_folder_of
 from meshflow.processes.runner.calls import Callees, batch_end
 from meshflow.processes.runner.folder_note import PATH_EVENTS, missing_paths
-from meshflow.processes.runner.project_guard import NeedsProject, ProjectGuard, has_copy_of, roots_of
+from meshflow.processes.runner.project_guard import NeedsProject, ProjectGuard, roots_of
 from meshflow.processes.runner.reset import ProcessState
 from meshflow.processes.runner.start_folder import StartFolder, unseen_paths
 from meshflow.protocol import wire
@@ -51,8 +51,6 @@ class CallFolder:
         """The beginnings of the project's paths that lead elsewhere on this host."""
         self._guard: ProjectGuard | None = None
         self._own_paths = _OwnPaths()
-        self._copy_note: Note | None = None
-        """The next batch has it."""
 
     def run(self, job: BatchJob, make_calls: _MakeCalls) -> AttemptEnd:
         """The end of a batch. It has the cause `NEEDS_PROJECT` if its calls must be made again. The process stays in
@@ -61,17 +59,12 @@ class CallFolder:
             self._look_at(job.project)
         start = job.directives.start
         if start is Start.ANYWHERE:
-            ended = self._in_node_folder(job, make_calls)
-        elif self._is_seen:
-            ended = self._in_project(job, make_calls)
-        elif start is Start.PROJECT_OR_STAND_IN and (guard := self._ready_guard()):
-            ended = self._in_stand_in(job, make_calls, guard)
-        else:
-            return _returned()
-        if self._copy_note is not None and ended.state is State.COMPLETED:
-            ended = replace(ended, outcome=ended.outcome.with_notes([self._copy_note]))
-            self._copy_note = None
-        return ended
+            return self._in_node_folder(job, make_calls)
+        if self._is_seen:
+            return self._in_project(job, make_calls)
+        if start is Start.PROJECT_OR_STAND_IN and (guard := self._ready_guard()):
+            return self._in_stand_in(job, make_calls, guard)
+        return _returned()
 
     def _look_at(self, encoded: bytes) -> None:
         project = self._project = wire.decode(Project, encoded)
@@ -80,8 +73,6 @@ class CallFolder:
         self._folders = RunFolders(project.bound_folders, self._access)
         self._is_seen = self._folders.sees_all and os.access(f"{project.path}/.", os.X_OK)
         self._roots = () if self._is_seen else roots_of(unseen_paths(project, self._folders))
-        has_copy = has_copy_of(project.path, map(os.fsdecode, project.names), self._roots)
-        self._copy_note = Note(Topic.PROJECT_COPY, os.uname().nodename) if has_copy else None
 
     def _ready_guard(self) -> ProjectGuard | None:
         """None: this host cannot notice a use."""
@@ -125,9 +116,8 @@ class CallFolder:
             ended = batch_end(job, results)
             guard.check_result(ended.value if isinstance(ended.value, bytes) else ended.earlier_results)
             return ended
-        guard.end()
         self.is_spent = True
-        return _returned(guard.use())
+        return AttemptEnd(State.QUEUED, guard.outcome(), b"", None)
 
     def _guarded(self, job: BatchJob, make_calls: _MakeCalls, guard: ProjectGuard) -> list[Result]:
         """Raises NeedsProject."""

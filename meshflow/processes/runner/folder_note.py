@@ -123,10 +123,10 @@ def _with_folder(outcome: Outcome, folder: str) -> Outcome:
     return replace(outcome, error=error).with_remark(f"relative paths start at {folder}")
 
 
-def _own_copy(role: str, paths: list[str]) -> Note:
-    place = f"{role} on {os.uname().nodename}"
+def place_note(topic: Topic, place: str, paths: list[str]) -> Note:
+    """A note that names the first of these paths. A run keeps one for each place."""
     more = " and others" if len(paths) > _MAX_NAMED else ""
-    return Note(Topic.OWN_COPY, f"{place} ({', '.join(paths[:_MAX_NAMED])}{more})", place)
+    return Note(topic, f"{place} ({', '.join(paths[:_MAX_NAMED])}{more})", place)
 
 
 class FolderCheck:
@@ -194,7 +194,9 @@ class FolderCheck:
             is_wanted = len(paths) <= _MAX_NAMED and f"{each.name}/".startswith(f"{project}/")
             if is_wanted and file_systems.is_local(each.name):
                 paths[each.name] = None
-        return [_own_copy(role, [*paths]) for role, paths in (("inputs", inputs), ("outputs", outputs)) if paths]
+        roles = (("inputs", inputs), ("outputs", outputs))
+        host = os.uname().nodename
+        return [place_note(Topic.OWN_COPY, f"{role} on {host}", [*paths]) for role, paths in roles if paths]
 
     def _remote_project(self, run: RunId, ask: Callable[[Request], Answer]) -> str:
         """The folder of the workflow's file, if the run was submitted on another host."""

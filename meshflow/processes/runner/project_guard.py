@@ -22,9 +22,11 @@ from meshflow.dependencies.paths import absolute_path, dependency_name, encode_r
 from meshflow.dependencies.recording import Recording
 from meshflow.errors import MeshflowError
 from meshflow.processes.runner import termination
-from meshflow.processes.runner.folder_note import NO_RELATIVE_FILE, missing_paths
+from meshflow.processes.runner.folder_note import NO_RELATIVE_FILE, missing_paths, place_note
+from meshflow.processes.runner.host_copy import HostCopy
 from meshflow.processes.runner.stand_in import StandIn
 from meshflow.protocol.dependencies import Dependency, Kind, decode
+from meshflow.protocol.outcomes import Cause, Note, Outcome, Topic
 from meshflow.protocol.project import READ_ON_IMPORT, Project
 
 T = TypeVar("T")
@@ -41,6 +43,7 @@ _WORD = re.compile(r"""[^\s'"=<>()|;&,]+""")
 _MAX_LINKS = 20_000
 _POLL_S = 0.5
 _UNNAMED = "a file that a program or compiled code opens"
+_UNWATCHED = "a copy that cannot be watched"
 
 
 class NeedsProject(BaseException):
@@ -59,6 +62,10 @@ class ProjectGuard:
         self._settings: dict[str, str] = {}
         self._roots = roots_of(unseen)
         self._root_bytes = os.fsencode(self.stand_in.root)
+        self._copy = HostCopy(root.removesuffix("/") for root in self._roots)
+        self._used_in_copy = ""
+        """As `_found`, but another process may be the cause."""
+        self._changed_in_copy: dict[str, None] = {}
         self._found = ""
         self._listed: set[str] = set()
         self._is_watching = False
@@ -80,13 +87,11 @@ class ProjectGuard:
         self._list_project = list_project
         self._settings = {name: package for name, package in READ_ON_IMPORT.items() if name in names}
 
-    def has_copy(self) -> bool:
-        """As `has_copy_of`."""
-        return has_copy_of(self.project.path, self.stand_in.names, self._roots)
-
     def begin(self) -> None:
         """An attempt is about to be loaded, and the observer records it."""
         self.stand_in.forget_lookups()
+        with observer.paused():
+            self._copy.begin()
         self.is_exempt = False
         self._is_watching = True
         self._has_listed = False
@@ -96,6 +101,11 @@ class ProjectGuard:
     def end(self) -> None:
         """The attempt has ended."""
         self._is_watching = False
+
+    def close(self) -> None:
+        """No further attempt follows."""
+        self._copy.close()
+        self.stand_in.remove()
 
     def check(self) -> None:
         """Raises NeedsProject if the running attempt has used the project."""
@@ -113,6 +123,7 @@ class ProjectGuard:
             in_stand_in = self.stand_in.use()
             named = next(self._project_files(events), "") if events else ""
             self._found = self._found or named or in_stand_in or ("" if in_stand_in is None else _UNNAMED)
+            self._look_at_copy(is_cause=not self._found)
         self._is_watching = True
         for name, package in self._settings.items():
             if package in sys.modules:  # It may have been imported in advance, in another folder.
@@ -121,6 +132,9 @@ class ProjectGuard:
 
     def call(self, body: Callable[[], T]) -> T:
         """Run the task. The observer looks at the task's constants afterwards, which is no use of the stand-in."""
+        if self._copy.is_blind:
+            self._found = _UNWATCHED
+            raise NeedsProject
         try:
             return body()
         finally:
@@ -173,6 +187,27 @@ class ProjectGuard:
         ]
         return record if moved == [*found] else encode_record(moved)
 
+    def outcome(self) -> Outcome:
+        """That of the attempt, which is discarded."""
+        self.end()
+        with observer.paused():
+            self._look_at_copy(is_cause=False)
+        host = os.uname().nodename
+        if self._copy.is_blind and self._found == _UNWATCHED:
+            return Outcome(Cause.NEEDS_PROJECT, notes=(Note(Topic.PROJECT_COPY, host),))
+        notes = [Note(Topic.PROJECT_COPY, host)] if self._used_in_copy else []
+        if self._changed_in_copy:
+            notes.append(place_note(Topic.CHANGED_COPY, host, [*self._changed_in_copy]))
+        return Outcome(Cause.NEEDS_PROJECT, self._found, notes=tuple(notes))
+
+    def _look_at_copy(self, *, is_cause: bool) -> None:
+        uses = self._copy.take()
+        changed = [each.name for each in uses if each.kind is Kind.WROTE and self._is_in_project(each)]
+        self._changed_in_copy |= dict.fromkeys(changed)
+        if uses and is_cause:
+            self._used_in_copy = next(self._project_files(uses), "")
+            self._found = self._found or self._used_in_copy
+
     # --- names ---
 
     def _project_files(self, events: Iterable[Dependency]) -> Iterator[str]:
@@ -222,7 +257,7 @@ class ProjectGuard:
         """A task may wait for a file, or compute for hours after it has missed one."""
         while not self.stand_in.is_removed:
             time.sleep(_POLL_S)
-            if self._is_watching and (self._found or self.stand_in.has_lookups()):
+            if self._is_watching and (self._found or self.stand_in.has_lookups() or self._copy.has_uses()):
                 termination.run_in_main_thread(self._interrupt)
 
     def _interrupt(self) -> None:
@@ -265,11 +300,6 @@ class ProjectGuard:
 def roots_of(unseen: Iterable[str]) -> tuple[str, ...]:
     """The beginnings of the absolute paths in these folders of a project."""
     return tuple([f"{path}/" for path in unseen if _is_specific(path)])
-
-
-def has_copy_of(path: str, names: Iterable[str], roots: tuple[str, ...]) -> bool:
-    """Whether this host has files with a project's names at its path. Not every use of them is noticed."""
-    return f"{path}/" in roots and any(os.path.exists(f"{path}/{name}") for name in names if not name.startswith("."))
 
 
 def _as_event(path: str) -> Dependency:

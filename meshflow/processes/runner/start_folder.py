@@ -10,7 +10,6 @@ from meshflow.dependencies import states
 from meshflow.dependencies.observer import observer
 from meshflow.errors import MeshflowError
 from meshflow.ids import workflow_of
-from meshflow.models import task_notes
 from meshflow.packing.bundles import Bundle
 from meshflow.processes.runner import task_folders
 from meshflow.processes.runner.folder_note import missing_paths
@@ -21,10 +20,11 @@ from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.protocol.directives import Start
 from meshflow.protocol.graph import WorkflowSpec
 from meshflow.protocol.jobs import SingleJob
-from meshflow.protocol.outcomes import Cause, ErrorInfo, Note, Outcome, Topic
+from meshflow.protocol.outcomes import Cause, ErrorInfo, Outcome
 from meshflow.protocol.project import READ_ON_IMPORT, Project, behind_stand_ins
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import GetBlob
+from meshflow.protocol.structs import replace
 from meshflow.system.error_analysis import foreign_text
 from meshflow.volumes.run_folders import RunFolders
 
@@ -94,8 +94,6 @@ class StartFolder:
             return None
         if spec.loader:  # These names are as old as the schedule.
             guard.update_names()
-        if guard.has_copy():
-            task_notes.add(Note(Topic.PROJECT_COPY, os.uname().nodename))
         self._guarded_run = run
         return guard
 
@@ -120,7 +118,10 @@ class StartFolder:
             return ""
         if not self.guard.use():
             self.guard.note_failure(foreign_text(error))
-        return self.guard.use()
+        used = self.guard.use()
+        if used:
+            self.guard.end()  # It would stop the clean-up too.
+        return used
 
     def use_without_execution(self, ended: AttemptEnd) -> str:
         """The same for a split, a failure, or an earlier result, which may hold for an outdated copy only."""
@@ -133,9 +134,10 @@ class StartFolder:
 
     def discarded(self, file: str) -> AttemptEnd:
         """The end of an attempt in a stand-in that has used this file."""
+        assert self.guard is not None
         has_file = self._may_fall_back and os.path.lexists(os.path.join(self.node_folder, file))
         error = ErrorInfo(is_in_node_folder=True) if has_file else None
-        return AttemptEnd(State.QUEUED, Outcome(Cause.NEEDS_PROJECT, file, error=error), b"", None)
+        return AttemptEnd(State.QUEUED, replace(self.guard.outcome(), error=error), b"", None)
 
     def is_missing_from_project(self, error_text: str) -> bool:
         """Whether a task that has failed in the project with this text would find its file in the node's folder."""
@@ -149,7 +151,7 @@ class StartFolder:
         self._entered = ()
         if self._own_guard is not None:
             with observer.paused():
-                self._own_guard.stand_in.remove()
+                self._own_guard.close()
             self._own_guard = None
 
 

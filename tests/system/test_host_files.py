@@ -1,0 +1,100 @@
+"""Absolute paths that lead to the own disk of another host: a copy of the project, a folder beside it, or any other."""
+
+import importlib.util
+
+import pytest
+
+from meshflow.processes.runner.copy_watch import MAX_FOLDERS
+from tests.system.folder_idioms import FILES, WITHOUT_FILES
+from tests.system.test_project_calls import OUTDATED, call
+from tests.system.test_project_folder import HAS_COPY, MOVED, mesh, project  # noqa: F401
+
+pytestmark = pytest.mark.system
+
+CHANGED = "discarded attempts have changed files on other hosts: other"
+
+ONE_TASK = """
+    TOP = str(HERE)
+
+    @task(queue={queue!r})
+    def use():
+        note("use")
+        return {expression}
+
+    @workflow
+    def main():
+        return use()
+"""
+
+
+def unobserved(command):
+    """An expression whose program gets its paths on its standard input."""
+    return f"subprocess.run('sh', input=f{command!r}, text=True, stdout=subprocess.PIPE).stdout"
+
+
+def create(project, expression, *, queue="task", copy=OUTDATED):  # noqa: F811
+    source = ONE_TASK.format(queue=queue, expression=expression)
+    project.create(source)
+    if copy:
+        project.create(source, copy, host="other")
+
+
+# --- a copy ---
+
+
+@pytest.mark.parametrize(
+    ("command", "result"), [("cat {TOP}/data/x.csv", FILES["data/x.csv"]), ("ls {TOP}/data", "x.csv\nz.csv\n")]
+)
+def test_a_program_that_reads_a_copy_moves(project, command, result):  # noqa: F811
+    create(project, unobserved(command), copy=OUTDATED | {"data/removed.csv": ""})
+    assert project.submit(first_on_other=["use"]) == result
+    assert project.hosts_of("use")[0] == "other"
+    assert CHANGED not in project.said
+
+
+@pytest.mark.skipif(not importlib.util.find_spec("netCDF4"), reason="needs netCDF4")
+def test_compiled_code_that_writes_into_a_copy_moves_and_the_run_names_the_file(project):  # noqa: F811
+    create(project, "__import__('netCDF4').Dataset(f'{TOP}/figs/a.nc', 'w').close()")
+    project.submit(first_on_other=["use"])
+    assert (project.on("home") / "figs/a.nc").exists()
+    assert f"{CHANGED} ({project.path}/figs/a.nc)" in project.said
+
+
+def test_a_program_that_creates_the_folder_of_the_project_moves(project):  # noqa: F811
+    create(project, unobserved("mkdir -p {TOP}/out; echo a > {TOP}/out/a"), copy=None)
+    project.submit(first_on_other=["use"])
+    assert (project.on("home") / "out/a").exists()
+    assert f"{CHANGED} ({project.path}" in project.said
+
+
+def test_a_call_that_uses_a_copy_moves(project):  # noqa: F811
+    expression = unobserved("cat {TOP}/gain.txt; echo a > {TOP}/figs/a")
+    source = "TOP = str(HERE)\n"
+    source += f"result = first_on_other(client, {{'': lambda: client.submit(lambda: {expression})}})['']"
+    assert call(project, source, on_other=OUTDATED) == "2"
+    assert f"{CHANGED} ({project.path}/figs/a)" in project.said
+
+
+def test_tasks_without_files_stay_on_a_host_with_a_copy(project):  # noqa: F811
+    source = "".join(
+        f"@task\ndef {name}_task():\n    note({name!r})\n    {body.replace(chr(10), chr(10) + '    ')}\n"
+        for name, body in WITHOUT_FILES.items()
+    )
+    source += f"@workflow\ndef main():\n    return [globals()[name + '_task']() for name in {[*WITHOUT_FILES]}]"
+    project.create(source)
+    project.create(source, OUTDATED, host="other")
+    project.submit(first_on_other=WITHOUT_FILES)
+    assert {name: project.hosts_of(name) for name in WITHOUT_FILES} == {name: ["other"] for name in WITHOUT_FILES}
+    assert "note:" not in project.said
+
+
+def test_a_host_that_cannot_watch_its_copy_runs_no_plain_task(project):  # noqa: F811
+    create(project, "1", copy={f"data/{number}/a": "" for number in range(MAX_FOLDERS)})
+    source = (project.on("home") / "flow.py").read_text()
+    first = "@task(queue='far')\ndef first():\n    note('first')\n"
+    source = source.replace("return use()", "return use(), first(after=sleep(1))")
+    (project.on("home") / "flow.py").write_text(f"from meshflow import sleep\n{source}{first}")
+    assert project.submit(first_on_other=["first"])[0] == 1
+    assert project.hosts_of("use") == ["home"]
+    assert f"{HAS_COPY}: other" in project.said
+    assert MOVED not in project.said
