@@ -64,6 +64,7 @@ _NOTE_STARTS = {
     Topic.SHELL_SETTING: "note: tasks have run with other settings than the submitter's shell: ",
     Topic.OUTDATED_CODE: "note: a schedule has run with outdated code: ",
     Topic.OWN_COPY: "note: tasks have used the project's path on the own disks of other hosts: ",
+    Topic.OWN_DISK: "note: tasks have used files on the own disks of other hosts: ",
     Topic.REPLACED_HOST: "note: tasks have used the folder of a renamed or replaced host: ",
     Topic.VERSIONS: "note: kept results were made with ",
     Topic.UNDECLARED: "note: traced commands have read undeclared files, such as ",
@@ -100,6 +101,7 @@ _ANY_NOTE_START = tuple(_NOTE_STARTS.values())
 _TOPICS_BY_STEP = (
     Topic.TWICE,
     Topic.OWN_COPY,
+    Topic.OWN_DISK,
     Topic.CHANGED_COPY,
     Topic.DROPPED,
     Topic.CHANGED_INPUTS,

@@ -174,6 +174,7 @@ class Topic(Enum):
     EDITED = "edited"
     OLD_VERSIONS = "old_versions"
     OWN_COPY = "own_copy"
+    OWN_DISK = "own_disk"
     EXCLUDED = "excluded"
     REPLACED_HOST = "replaced_host"
     PACKAGES = "packages"

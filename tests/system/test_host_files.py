@@ -91,10 +91,66 @@ def test_tasks_without_files_stay_on_a_host_with_a_copy(project):  # noqa: F811
 def test_a_host_that_cannot_watch_its_copy_runs_no_plain_task(project):  # noqa: F811
     create(project, "1", copy={f"data/{number}/a": "" for number in range(MAX_FOLDERS)})
     source = (project.on("home") / "flow.py").read_text()
-    first = "@task(queue='far')\ndef first():\n    note('first')\n"
-    source = source.replace("return use()", "return use(), first(after=sleep(1))")
-    (project.on("home") / "flow.py").write_text(f"from meshflow import sleep\n{source}{first}")
+    first = "@task(queue='far', priority=-1)\ndef first():\n    note('first')\n"
+    source = source.replace("return use()", "return use(), first()")
+    (project.on("home") / "flow.py").write_text(source + first)
     assert project.submit(first_on_other=["first"])[0] == 1
     assert project.hosts_of("use") == ["home"]
     assert f"{HAS_COPY}: other" in project.said
     assert MOVED not in project.said
+
+
+def test_a_task_that_starts_in_a_copy_names_its_relative_inputs_too(project):  # noqa: F811
+    create(project, "Path('model.bin').write_text('x') and open('gain.txt').read()", queue="far")
+    assert project.submit("--here") == "0"
+    assert f"inputs on other ({project.path}/gain.txt) and outputs on other ({project.path}/model.bin)" in project.said
+
+
+# --- other folders ---
+
+OWN_DISK = "have used files on the own disks of other hosts"
+
+
+@pytest.mark.parametrize("copy", [None, {"../beside.txt": "outdated"}], ids=["no folder", "outdated copy"])
+@pytest.mark.parametrize(
+    "expression",
+    [
+        "(HERE.parent / 'beside.txt').exists() and (HERE.parent / 'beside.txt').read_text()",
+        "shell(f'cat {os.path.dirname(TOP)}/beside.txt')",
+    ],
+    ids=["python", "program"],
+)
+def test_a_task_that_uses_an_absolute_path_beside_the_project_moves(project, expression, copy):  # noqa: F811
+    create(project, expression, copy=copy)
+    assert project.submit(first_on_other=["use"]) == "beside"
+    assert "'use' (../beside.txt)" in project.said
+
+
+def test_a_file_that_only_the_other_host_has_beside_the_project_is_its_own(project):  # noqa: F811
+    create(project, "(HERE.parent / 'frames/1').read_text()", copy={"../frames/1": "frame"})
+    assert project.submit(first_on_other=["use"]) == "frame"
+
+
+@pytest.mark.parametrize("queue", ["task", "far"])
+def test_the_run_names_other_files_on_the_own_disk_of_another_host(project, queue):  # noqa: F811
+    home = project.hosts["other"].home
+    expression = "(Path.home() / 'mask').exists(), (Path.home() / 'result').write_text('a')"
+    create(project, expression, queue=queue, copy=None)
+    project.submit(first_on_other=["use"])
+    (home / "result").unlink()
+    assert f"{OWN_DISK}: inputs on other ({home}/mask) and outputs on other ({home}/result)" in project.said
+
+
+def test_a_client_names_them_too(project):  # noqa: F811
+    look = "lambda: (Path.home() / 'mask').exists()"
+    call(project, f"result = first_on_other(client, {{'': lambda: client.submit({look})}})")
+    assert f"{OWN_DISK}: inputs on other ({project.hosts['other'].home}/mask)" in project.said
+
+
+@pytest.mark.skipif(not importlib.util.find_spec("matplotlib"), reason="needs matplotlib")
+def test_imports_and_caches_give_no_note(project):  # noqa: F811
+    draw = "__import__('matplotlib.pyplot').pyplot.figure().savefig(__import__('io').BytesIO())"
+    create(project, f"{draw}, shell('echo a | sed /b/d'), (Path.home() / '.cache/model').exists()", copy=None)
+    project.submit(first_on_other=["use"])
+    assert project.hosts_of("use") == ["other"]
+    assert OWN_DISK not in project.said

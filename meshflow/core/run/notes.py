@@ -139,6 +139,10 @@ WORDINGS = {
         "tasks have used another host's own copy of the project, which may be outdated, instead of your files: ",
         "to use your files, declare them in inputs= and outputs=, and use their labels or relative paths",
     ),
+    Topic.OWN_DISK: Wording(
+        "tasks have used files on the own disks of other hosts: ",
+        "unless this is meant, link their folder into the project folder, or use a shared disk",
+    ),
     Topic.REPLACED_HOST: Wording(
         "tasks have used the folder of a renamed or replaced host: ",
         "if the folder was restored from a copy, check that its files are current",
@@ -187,6 +191,7 @@ CALL_WORDINGS = {
     Topic.PROJECT_COPY: WORDINGS[Topic.PROJECT_COPY],
     Topic.CHANGED_COPY: WORDINGS[Topic.CHANGED_COPY],
     Topic.OWN_COPY: Wording("calls have used a host's own files instead of yours, on ", _MOVE_CALLS),
+    Topic.OWN_DISK: Wording("calls have used files on the own disks of other hosts: ", WORDINGS[Topic.OWN_DISK].advice),
 }
 """For the notes that a client has of its calls."""
 

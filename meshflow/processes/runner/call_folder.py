@@ -15,7 +15,8 @@ from meshflow.dependencies.observer import observer
 from meshflow.dependencies.paths import dependency_name
 from meshflow.packing.calls import Result, remote_folder_of
 from meshflow.processes.runner.calls import Callees, batch_end
-from meshflow.processes.runner.folder_note import PATH_EVENTS, missing_paths
+from meshflow.processes.runner.folder_note import PATH_EVENTS, may_name, missing_paths
+from meshflow.processes.runner.own_files import disk_notes
 from meshflow.processes.runner.project_guard import NeedsProject, ProjectGuard, roots_of
 from meshflow.processes.runner.reset import ProcessState
 from meshflow.processes.runner.start_folder import StartFolder, unseen_paths
@@ -107,7 +108,7 @@ class CallFolder:
         if named := guard.first_file(self._paths_in_arguments(job)):  # Compiled code could write to a copy.
             return _returned(named)
         with suppress(NeedsProject):
-            results = self._guarded(job, make_calls, guard)
+            results, record = self._guarded(job, make_calls, guard)
             if self._misses_node_file(results, lambda path: path.partition("/")[0] in guard.stand_in.names):
                 self.is_spent = True
                 return _returned(is_in_node_folder=True)
@@ -115,12 +116,12 @@ class CallFolder:
                 guard.note_failure(text)
             ended = batch_end(job, results)
             guard.check_result(ended.value if isinstance(ended.value, bytes) else ended.earlier_results)
-            return ended
+            return self._with_disk_notes(ended, record) if may_name(record, "/") else ended
         self.is_spent = True
         return AttemptEnd(State.QUEUED, guard.outcome(), b"", None)
 
-    def _guarded(self, job: BatchJob, make_calls: _MakeCalls, guard: ProjectGuard) -> list[Result]:
-        """Raises NeedsProject."""
+    def _guarded(self, job: BatchJob, make_calls: _MakeCalls, guard: ProjectGuard) -> tuple[list[Result], bytes]:
+        """The results and their record. Raises NeedsProject."""
         observer.listen()
         observer.begin()
         observed_calls.check_record = guard.checked_record
@@ -136,7 +137,12 @@ class CallFolder:
         if record:
             guard.note_record(record)
         guard.check()
-        return results
+        return results, record
+
+    def _with_disk_notes(self, ended: AttemptEnd, record: bytes) -> AttemptEnd:
+        folders = self._project.folders
+        notes = disk_notes(record, [os.fsdecode(each.path) for each in folders], folders[0].host)
+        return replace(ended, outcome=ended.outcome.with_notes(notes)) if ended.state is State.COMPLETED else ended
 
     def _paths_in_arguments(self, job: BatchJob) -> Iterator[str]:
         for root in map(os.fsencode, self._roots):

@@ -25,14 +25,10 @@ from meshflow.protocol.outcomes import Cause, ErrorInfo, Note, Outcome, Topic
 from meshflow.protocol.requests import Answer, GetBlob, Request
 from meshflow.protocol.structs import replace
 from meshflow.sources import importer
-from meshflow.system import file_systems
-from meshflow.volumes import run_folders
+from meshflow.volumes.run_folders import is_used_path
 
 NOTE_S = 2.0
 """The longest time for which `own_copy_notes` may keep a result waiting for the store."""
-
-_MAX_NAMED = 3
-"""The number of paths in a note."""
 
 _MISSING = re.compile(r"FileNotFound|No such file|not found|does not exist|with (exit )?code", re.IGNORECASE)
 """The `foreign_text` of a failure for which a missing file may be the cause."""
@@ -47,6 +43,11 @@ def missing_paths(error_text: str) -> list[str]:
     """The relative paths that a failure with this `foreign_text` may have missed."""
     words = _RELATIVE.findall(error_text) if _MISSING.search(error_text) else ()
     return [word for word in words if "." in word.strip(".") or "/" in word or f"'{word}'" in error_text]
+
+
+def may_name(record: bytes, start: str) -> bool:
+    """A quick test, as `may_have`; False: no path in the record has this beginning. Plain records are JSON."""
+    return record[:1] not in b"[" or encode_basestring_ascii(start)[:-1].encode() in record
 
 
 def in_folder(outcome: Outcome, folder: str, error_text: str, *, is_in_node_folder: bool) -> Outcome:
@@ -123,12 +124,6 @@ def _with_folder(outcome: Outcome, folder: str) -> Outcome:
     return replace(outcome, error=error).with_remark(f"relative paths start at {folder}")
 
 
-def place_note(topic: Topic, place: str, paths: list[str]) -> Note:
-    """A note that names the first of these paths. A run keeps one for each place."""
-    more = " and others" if len(paths) > _MAX_NAMED else ""
-    return Note(topic, f"{place} ({', '.join(paths[:_MAX_NAMED])}{more})", place)
-
-
 class FolderCheck:
     """Looks at the outcomes of the tasks of one process, whose node is in `folder`."""
 
@@ -171,32 +166,18 @@ class FolderCheck:
         return outcome.with_notes([Note(Topic.FOLDER, _both(self._folder, users))])
 
     def own_copy_notes(self, record: bytes, run: RunId, ask: Callable[[Request], Answer]) -> list[Note]:
-        """The notes for a task that has used the project's path on another host than the submitter's. If the run has
-        bound the folder, `task_folders.py` compares the files instead."""
-        roots, bound = importer.active.origin.roots if importer.active else (), run_folders.active
-        # A quick test, as in `may_have`: a record that is not compressed has its paths as texts of JSON.
-        may_name_project = roots and (
-            record[:1] not in b"[" or encode_basestring_ascii(roots[0])[:-1].encode() in record
-        )
-        if not may_name_project or run == self._run_without_note:
+        """The notes for a task without a project that has used the folder of its script on another host."""
+        roots = importer.active.origin.roots if importer.active else ()
+        if not roots or run == self._run_without_note or not may_name(record, roots[0]):
             return []
-        inputs: dict[str, None] = {}
-        outputs: dict[str, None] = {}
-        for each in decode(record).dependencies:
-            if not each.name.startswith(roots) or not run_folders.is_used_path(each):
-                continue
-            if bound and bound.binds(each.name):
-                continue
-            if not (project := self._remote_project(run, ask)):
-                self._run_without_note = run
-                break
-            paths = outputs if each.kind in (Kind.WROTE, Kind.APPENDED) else inputs
-            is_wanted = len(paths) <= _MAX_NAMED and f"{each.name}/".startswith(f"{project}/")
-            if is_wanted and file_systems.is_local(each.name):
-                paths[each.name] = None
-        roles = (("inputs", inputs), ("outputs", outputs))
-        host = os.uname().nodename
-        return [place_note(Topic.OWN_COPY, f"{role} on {host}", [*paths]) for role, paths in roles if paths]
+        if not any(each.name.startswith(roots) and is_used_path(each) for each in decode(record).dependencies):
+            return []
+        if not (project := self._remote_project(run, ask)):
+            self._run_without_note = run
+            return []
+        from meshflow.processes.runner.own_files import copy_notes  # Only other hosts need it.
+
+        return copy_notes(record, [project])
 
     def _remote_project(self, run: RunId, ask: Callable[[Request], Answer]) -> str:
         """The folder of the workflow's file, if the run was submitted on another host."""

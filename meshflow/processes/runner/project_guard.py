@@ -22,8 +22,9 @@ from meshflow.dependencies.paths import absolute_path, dependency_name, encode_r
 from meshflow.dependencies.recording import Recording
 from meshflow.errors import MeshflowError
 from meshflow.processes.runner import termination
-from meshflow.processes.runner.folder_note import NO_RELATIVE_FILE, missing_paths, place_note
+from meshflow.processes.runner.folder_note import NO_RELATIVE_FILE, missing_paths
 from meshflow.processes.runner.host_copy import HostCopy
+from meshflow.processes.runner.own_files import is_own_data, place_note
 from meshflow.processes.runner.stand_in import StandIn
 from meshflow.protocol.dependencies import Dependency, Kind, decode
 from meshflow.protocol.outcomes import Cause, Note, Outcome, Topic
@@ -61,6 +62,8 @@ class ProjectGuard:
         self._list_project: Callable[[], Iterable[str]] = list
         self._settings: dict[str, str] = {}
         self._roots = roots_of(unseen)
+        self._parents = _parents_of(project.path, unseen)
+        self._parent_names: set[str] = set()
         self._root_bytes = os.fsencode(self.stand_in.root)
         self._copy = HostCopy(root.removesuffix("/") for root in self._roots)
         self._used_in_copy = ""
@@ -83,7 +86,8 @@ class ProjectGuard:
         asks the project's host for its present names, and raises MeshflowError if that is impossible."""
         names = [*map(os.fsdecode, project.names)]
         self.stand_in.add(names)
-        self.stand_in.add_to_parent(map(os.fsdecode, project.parent_names))
+        self._parent_names = {*map(os.fsdecode, project.parent_names)}
+        self.stand_in.add_to_parent(self._parent_names)
         self._list_project = list_project
         self._settings = {name: package for name, package in READ_ON_IMPORT.items() if name in names}
 
@@ -155,7 +159,7 @@ class ProjectGuard:
             return
         words = missing_paths(text)
         paths = [os.path.normpath(f"{self.stand_in.path}/{word}") for word in words]
-        absolute = [word.rstrip(".:") for word in _WORD.findall(text) if word.startswith(self._roots)]
+        absolute = [word.rstrip(".:") for word in _WORD.findall(text) if word.startswith(self._roots + self._parents)]
         with observer.paused():
             self._found = self._found or self.first_file([*absolute, *paths])
         if NO_RELATIVE_FILE.match(text):  # The project's host has the last word on the error.
@@ -221,8 +225,22 @@ class ProjectGuard:
                 name = each.name.removeprefix(start)
                 if name not in READ_ON_IMPORT and self._has_name(name):
                     yield name
-            elif f"{each.name}/".startswith(self._roots) and self._is_in_project(each):
+            elif self._is_in_project(each) if f"{each.name}/".startswith(self._roots) else self._is_beside(each):
                 yield each.name if each.name == self.project.path else os.path.relpath(each.name, self.project.path)
+
+    def _is_beside(self, event: Dependency) -> bool:
+        """Whether an absolute path is the same as `../name`, and leads to other data than on the project's host."""
+        path = event.name
+        if not path.startswith(self._parents) or event.kind in (Kind.CWD, Kind.LINK):
+            return False
+        parent = next(each for each in self._parents if path.startswith(each))
+        name = path.removeprefix(parent).partition("/")[0]
+        return name in self._parent_names and is_own_data(path, parent.removesuffix("/")) and not self._sees(path)
+
+    def _sees(self, path: str) -> bool:
+        """Whether it is in a folder of the project that this host sees."""
+        folders = (os.fsdecode(each.path) for each in (*self.project.folders, *self.project.aliases))
+        return any(f"{path}/".startswith(f"{folder}/") for folder in folders if folder not in self.unseen)
 
     def _is_in_project(self, event: Dependency) -> bool:
         """For an absolute path below one of the roots. A host may have files of its own there, as in a home folder.
@@ -300,6 +318,11 @@ class ProjectGuard:
 def roots_of(unseen: Iterable[str]) -> tuple[str, ...]:
     """The beginnings of the absolute paths in these folders of a project."""
     return tuple([f"{path}/" for path in unseen if _is_specific(path)])
+
+
+def _parents_of(path: str, unseen: Iterable[str]) -> tuple[str, ...]:
+    """The beginnings of the absolute paths beside a project, also through those aliases that keep its name."""
+    return roots_of(os.path.dirname(each) for each in unseen if os.path.basename(each) == os.path.basename(path))
 
 
 def _as_event(path: str) -> Dependency:

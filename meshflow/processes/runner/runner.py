@@ -376,11 +376,14 @@ class TaskRunner:
                 return self._discard(used, started_at)
         if host is not None and host.caller is not None:
             ended = host.caller.conclude(ended)
+        is_staged = host is not None and host.is_staged
         del host  # Its caller holds the task.
         calling.caller = None
         calling.make_caller = None
         if ended.dependencies or error_text:
             ended = self._with_folder_notes(ended, job, number, error_text)
+            if self._start.is_on_other_host and (notes := self._start.own_file_notes(ended, is_staged=is_staged)):
+                ended = replace(ended, outcome=ended.outcome.with_notes(notes))
         if task_notes.pending:
             ended = replace(ended, outcome=ended.outcome.with_notes(task_notes.take()))
         ended_at = wall_clock()
@@ -456,7 +459,9 @@ class TaskRunner:
             return replace(ended, outcome=outcome)
         run = self._workflow_id
         ask_briefly = partial(self._link.ask_for_cached, number, timeout_s=NOTE_S)
-        if notes := self._folder_check.own_copy_notes(ended.dependencies, run, ask_briefly):
+        if not self._start.project and (
+            notes := self._folder_check.own_copy_notes(ended.dependencies, run, ask_briefly)
+        ):
             ended = replace(ended, outcome=ended.outcome.with_notes(notes))
         bundle = self._bundles[job.payload]
         folder = bundle.folder if bundle.enters_folder else ""

@@ -12,15 +12,15 @@ from meshflow.errors import MeshflowError
 from meshflow.ids import workflow_of
 from meshflow.packing.bundles import Bundle
 from meshflow.processes.runner import task_folders
-from meshflow.processes.runner.folder_note import missing_paths
+from meshflow.processes.runner.folder_note import may_name, missing_paths
 from meshflow.processes.runner.node_link import NodeLink
 from meshflow.processes.runner.reset import ProcessState
 from meshflow.protocol import wire
-from meshflow.protocol.dependencies import Dependency, Kind
+from meshflow.protocol.dependencies import Dependency, Kind, may_have
 from meshflow.protocol.directives import Start
 from meshflow.protocol.graph import WorkflowSpec
 from meshflow.protocol.jobs import SingleJob
-from meshflow.protocol.outcomes import Cause, ErrorInfo, Outcome
+from meshflow.protocol.outcomes import Cause, ErrorInfo, Note, Outcome
 from meshflow.protocol.project import READ_ON_IMPORT, Project, behind_stand_ins
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import GetBlob
@@ -44,6 +44,10 @@ class StartFolder:
         """Empty: it is not in the project either."""
         self.settings: dict[str, str] = {}
         """The files of `READ_ON_IMPORT` that the project has, by package."""
+        self.project: Project | None = None
+        """That of the running task, wherever it has started."""
+        self.is_on_other_host = False
+        """Whether it has a project, which is of another host."""
         self.node_folder = state.folder
         self._state = state
         self._entered: tuple[object, ...] = ()
@@ -62,6 +66,8 @@ class StartFolder:
         self.settings = {}
         self._may_fall_back = not bundle.folder
         project = bundle.project
+        self.project = project
+        self.is_on_other_host = project is not None and project.folders[0].host != os.uname().nodename
         folder = self.node_folder
         if project is not None and start is not Start.NODE_FOLDER:
             folders = RunFolders(project.bound_folders, task_folders.access_without_waiting(node))
@@ -138,6 +144,22 @@ class StartFolder:
         has_file = self._may_fall_back and os.path.lexists(os.path.join(self.node_folder, file))
         error = ErrorInfo(is_in_node_folder=True) if has_file else None
         return AttemptEnd(State.QUEUED, replace(self.guard.outcome(), error=error), b"", None)
+
+    def own_file_notes(self, ended: AttemptEnd, *, is_staged: bool) -> list[Note]:
+        """The notes for a task that `is_on_other_host`, if it has used the own disk of that host."""
+        record = ended.dependencies
+        if self.project is None or not may_name(record, "/"):
+            return []
+        from meshflow.processes.runner.own_files import copy_notes, disk_notes  # Only other hosts need it.
+
+        folders = [os.fsdecode(each.path) for each in self.project.folders]
+        is_in_node_folder = self.guard is None and not self.project_path
+        notes = copy_notes(record, folders) if is_in_node_folder else []
+        if is_staged or ended.state is State.FAILED:
+            return notes
+        if is_in_node_folder and may_have(record, Kind.CWD):  # Relative paths have a note of their own.
+            folders.append(self.node_folder)
+        return notes + disk_notes(record, folders, self.project.folders[0].host)
 
     def is_missing_from_project(self, error_text: str) -> bool:
         """Whether a task that has failed in the project with this text would find its file in the node's folder."""

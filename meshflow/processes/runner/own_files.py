@@ -1,0 +1,125 @@
+"""The user's data on the own disk of a host that is not the submitter's (`docs/internals/project-folder.md`)."""
+
+import os
+import posix
+import sys
+import tempfile
+from collections.abc import Iterable
+from functools import lru_cache
+
+from meshflow.dependencies.paths import dependency_name
+from meshflow.protocol.dependencies import ABSENT, FOLDER, Dependency, Kind, decode
+from meshflow.protocol.outcomes import Note, Topic
+from meshflow.system import file_systems
+from meshflow.volumes import run_folders
+
+_MAX_NAMED = 3
+"""The number of paths in a note."""
+
+_OF_SYSTEM = ("/usr", "/opt", "/var", "/run", "/snap", "/nix", "/tmp")
+_DOWNLOADS = ("nltk_data", "scikit_learn_data", "tensorflow_datasets", "seaborn-data", "mne_data", "cmdstan")
+"""Packages fill these folders in a home folder by themselves."""
+_LIBRARIES = ("R", "perl5", "snap", "miniconda3", "anaconda3", "miniforge3", "micromamba")
+_SEARCH_PATHS = ("PATH", "LD_LIBRARY_PATH", "R_LIBS", "R_LIBS_USER")
+_OF_PACKAGES = ("HF_HOME", "TORCH_HOME", "KERAS_HOME", "NLTK_DATA", "TFDS_DATA_DIR", "CUDA_HOME", "JAVA_HOME")
+_CODE = (".py", ".so")
+_DATA_DISKS = ("data", "scratch", "work", "project", "projects", "nfs", "gpfs", "lustre")
+"""A missing path may be a mere word, such as `/b/d` for `sed`. It counts if it begins with one of these folders, or
+with one that this host has."""
+
+
+def is_own_data(path: str, top: str) -> bool:
+    """Whether an absolute path is on a disk of this host, and is no program, setting, cache or temporary file. The
+    folder `top` is the user's, wherever it is."""
+    inner = path.removeprefix(f"{top}/")
+    if "/." in f"/{inner}" or "cache" in inner.lower() or path.endswith(_CODE):
+        return False
+    if f"{path}/".startswith(_without_data(top)) or not dependency_name(path).startswith("/"):
+        return False
+    if not _is_local_folder(os.path.dirname(path)):
+        return False
+    is_program = posix.access(path, os.X_OK) and not posix.access(f"{path}/", os.F_OK)  # `os.access` is observed.
+    return not is_program and file_systems.is_local(path)
+
+
+@lru_cache(maxsize=256)
+def _is_local_folder(folder: str) -> bool:
+    """It spares a shared disk a request for each file."""
+    return file_systems.is_local(folder)
+
+
+@lru_cache(maxsize=8)
+def _without_data(top: str) -> tuple[str, ...]:
+    home = _home()
+    searched = [each for name in _SEARCH_PATHS for each in os.environ.get(name, "").split(os.pathsep)]
+    folders = [
+        *_OF_SYSTEM,
+        tempfile.gettempdir(),
+        *(f"{folder}/{name}" for folder in (top, home) for name in (*_DOWNLOADS, *_LIBRARIES)),
+        *(os.environ.get(name, "") for name in _OF_PACKAGES),
+        *(sys.prefix, sys.base_prefix, *sys.path, *searched),
+        *(each.removesuffix("/bin") for each in searched),
+    ]
+    starts = [os.path.join(each, "") for each in folders if isinstance(each, str) and each.startswith("/")]
+    return tuple([each for each in starts if not f"{top}/".startswith(each)])
+
+
+def place_note(topic: Topic, place: str, paths: list[str]) -> Note:
+    """A note that names the first of these paths. A run keeps one for each place."""
+    more = " and others" if len(paths) > _MAX_NAMED else ""
+    return Note(topic, f"{place} ({', '.join(paths[:_MAX_NAMED])}{more})", place)
+
+
+def copy_notes(record: bytes, folders: Iterable[str]) -> list[Note]:
+    """The notes for a task that has used this host's own copy of these folders. If the run has bound a folder,
+    `task_folders.py` compares the files instead."""
+    starts = tuple([f"{each}/" for each in folders])
+    used = (each for each in _used_paths(record) if f"{each.name}/".startswith(starts))
+    return _notes(Topic.OWN_COPY, os.uname().nodename, (each for each in used if file_systems.is_local(each.name)))
+
+
+def disk_notes(record: bytes, folders: Iterable[str], submitter: str) -> list[Note]:
+    """The notes for a task that has used data outside these folders, on the own disk of another host than the
+    `submitter`. The record of an earlier result may be of any host."""
+    host = decode(record).host
+    if host == submitter:
+        return []
+    starts = tuple([f"{each}/" for each in folders])
+    home = _home()
+    outside = (each for each in _used_paths(record) if not f"{each.name}/".startswith(starts) and _matters(each))
+    return _notes(Topic.OWN_DISK, host, (each for each in outside if _is_own(each.name, home)))
+
+
+def _home() -> str:
+    return os.path.normpath(os.path.expanduser("~/"))
+
+
+def _is_own(path: str, home: str) -> bool:
+    return is_own_data(path, home if path.startswith(f"{home}/") else "/")
+
+
+def _used_paths(record: bytes) -> Iterable[Dependency]:
+    bound = run_folders.active
+    used = filter(run_folders.is_used_path, decode(record).dependencies)
+    return used if bound is None else (each for each in used if not bound.binds(each.name))
+
+
+def _matters(used: Dependency) -> bool:
+    """Whether another host could give another result. A folder matters only by its files."""
+    if used.kind is Kind.LINK or used.state == FOLDER:
+        return False
+    if used.state != ABSENT or used.kind not in (Kind.READ, Kind.EXISTS):
+        return True
+    disk = used.name.split("/")[1]
+    return disk in _DATA_DISKS or posix.access(f"/{disk}", os.F_OK)
+
+
+def _notes(topic: Topic, host: str, used: Iterable[Dependency]) -> list[Note]:
+    inputs: dict[str, None] = {}
+    outputs: dict[str, None] = {}
+    for each in used:
+        paths = outputs if each.kind in (Kind.WROTE, Kind.APPENDED) else inputs
+        if len(paths) <= _MAX_NAMED:
+            paths[each.name] = None
+    roles = (("inputs", inputs), ("outputs", outputs))
+    return [place_note(topic, f"{role} on {host}", [*paths]) for role, paths in roles if paths]

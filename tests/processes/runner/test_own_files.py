@@ -1,0 +1,48 @@
+"""Which paths on the own disk of a host are the user's data."""
+
+import pytest
+
+from meshflow.processes.runner import own_files
+from meshflow.protocol.dependencies import ABSENT, FOLDER, Dependency, Kind, Record, encode
+
+
+@pytest.fixture
+def home(tmp_path, monkeypatch):
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("PATH", f"{tmp_path}/bin:{tmp_path}/tools/bin")
+    monkeypatch.setenv("HF_HOME", f"{tmp_path}/models")
+    (tmp_path / "solver").touch(mode=0o755)
+    return tmp_path
+
+
+def notes_of(*used, host="other"):
+    return [note.detail for note in own_files.disk_notes(encode(Record(host, used)), ["/data/project"], "home")]
+
+
+@pytest.mark.parametrize("path", ["data/x.csv", "x.csv", "/data/x.csv", "/scratch/run/x.h5"])
+def test_data_is_named(home, path):
+    assert notes_of(Dependency(Kind.EXISTS, str(home / path), ABSENT)) == [f"inputs on other ({home / path})"]
+
+
+@pytest.mark.parametrize(
+    "path",
+    [
+        *(".netrc", ".keras/models/a", "model_cache/a", "nltk_data/a", "models/a", "env/lib/site-packages/a/b.json"),
+        *("bin/tool", "tools/share/table", "solver", "lib/a.py", "/tmp/a", "/etc/a", "/opt/a/b", "/data/project/a"),
+    ],
+)
+def test_programs_settings_caches_and_the_project_are_not(home, path):
+    assert not notes_of(Dependency(Kind.READ, str(home / path), "digest"))
+
+
+def test_words_and_folders_are_not(home):
+    assert not notes_of(Dependency(Kind.EXISTS, "/b/d", ABSENT), Dependency(Kind.WROTE, f"{home}/out", FOLDER))
+
+
+def test_a_shared_disk_is_not(home, monkeypatch):
+    monkeypatch.setattr(own_files.file_systems, "is_local", lambda _: False)
+    assert not notes_of(Dependency(Kind.READ, f"{home}/x.csv", "digest"))
+
+
+def test_an_earlier_result_of_the_submitter_has_no_note(home):
+    assert not notes_of(Dependency(Kind.READ, f"{home}/x.csv", "digest"), host="home")
