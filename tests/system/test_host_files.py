@@ -100,6 +100,43 @@ def test_a_host_that_cannot_watch_its_copy_runs_no_plain_task(project):  # noqa:
     assert MOVED not in project.said
 
 
+def test_a_host_that_cannot_watch_its_copy_still_runs_steps(project):  # noqa: F811
+    source = f"""
+    @workflow
+    def main():
+        command = "hostname > {project.marks}/step; cp $a $b"
+        ShellTask("step", command, inputs={{"a": "gain.txt"}}, outputs={{"b": "b"}})()
+    """
+    project.create(source)
+    project.create(source, {f"data/{number}/a": "" for number in range(MAX_FOLDERS)}, host="other")
+    project.submit(first_on_other=["step"])
+    assert project.hosts_of("step") == ["other"]
+    assert (project.on("home") / "b").read_text() == "2"
+
+
+def test_a_process_that_watches_a_copy_runs_many_tasks(project):  # noqa: F811
+    source = """
+    @task
+    def row(number):
+        return os.uname().nodename, os.getpid()
+
+    @task
+    def last(rows):
+        note("last")
+        return rows
+
+    @workflow
+    def main():
+        return last(row.map(range(200)))
+    """
+    project.create(source)
+    project.create(source, OUTDATED | {f"data/{number}/a": "" for number in range(500)}, host="other")
+    processes = {tuple(each) for each in project.submit(first_on_other=["last"])}
+    assert {host for host, _ in processes} == {"other"}
+    assert len(processes) <= 2
+    assert HAS_COPY not in project.said
+
+
 def test_a_task_that_starts_in_a_copy_names_its_relative_inputs_too(project):  # noqa: F811
     create(project, "Path('model.bin').write_text('x') and open('gain.txt').read()", queue="far")
     assert project.submit("--here") == "0"
