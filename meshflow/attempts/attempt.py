@@ -83,6 +83,16 @@ class TaskAttempt(Struct, frozen=False, kw_only=True):
         """The containers in which the task holds its arguments."""
         return [getattr(self.task, name, None) for name in ("_arguments", "_keywords", "_row")]
 
+    @property
+    def unsent_scripts(self) -> tuple[str, ...]:
+        """For a step: the scripts that its command starts, and that only its inputs can provide."""
+        return getattr(self.task, "_unsent_scripts", ())
+
+    @staticmethod
+    def given_names(task: BaseTask) -> set[str]:
+        """The names of the values that a step gets. A submission asks before there is an attempt."""
+        return getattr(task, "_given_names", set())
+
 
 class AttemptEnd(Struct):
     """All that an attempt has produced."""

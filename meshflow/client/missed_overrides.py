@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
+from meshflow.attempts.attempt import TaskAttempt
 from meshflow.client.file_mentions import code_naming, names_file
 from meshflow.dependencies.literals import paths_in
 from meshflow.errors import UsageError
@@ -17,7 +18,6 @@ from meshflow.models.nested_arguments import named_parts
 from meshflow.models.workflow import Workflow, resolve_arguments
 from meshflow.packing.submission import Submission
 from meshflow.sources.script import current_folder
-from meshflow.tasks.step import Step, given_names
 
 _Keys = tuple[str, ...]
 
@@ -37,7 +37,7 @@ def check_overrides(
     if not changed:
         return
     for step in [step for path, steps in submission.readers.items() if _includes(path, file) for step in steps]:
-        given = given_names(step) if isinstance(step, Step) else set()
+        given = TaskAttempt.given_names(step)
         if missed := [keys for keys in changed if given.isdisjoint(keys)]:
             raise UsageError(
                 f"task {step.name!r} reads {file}, so it would miss the override of {'.'.join(missed[0])}; "

@@ -27,7 +27,7 @@ from meshflow.protocol.profile import profile_of
 from meshflow.protocol.requests import GetField
 from meshflow.store.memory import MemoryStore
 from meshflow.tasks import adoption
-from meshflow.tasks.step import Step, unsent_scripts
+from meshflow.tasks.step import Step
 from meshflow.tasks.step_receipt import DAMAGED, Result, StepReceipt
 from meshflow.tasks.temporary_files import lasting_outputs
 from meshflow.views.plan import Prospect
@@ -108,8 +108,8 @@ class StepJudge:
         """
         has_receipts = attempt.bundle.receipt_parts(attempt.defined_as) is not None
         try:
-            if unsent_scripts(step):
-                _check_scripts(step, [*map(str, step.files(data, self.document).inputs)])
+            if attempt.unsent_scripts:
+                _check_scripts(step, attempt.unsent_scripts, [*map(str, step.files(data, self.document).inputs)])
             if step.volume is None or not (has_receipts or self._mode.adopts):
                 if step.volume is not None:
                     step.files(data, self.document)
@@ -224,9 +224,9 @@ class StepJudge:
         return get_dependency(key.name, self._store.perform([GetField(RUN, "data", key.name)])[0]).state
 
 
-def _check_scripts(step: Step, inputs: Sequence[str]) -> None:
+def _check_scripts(step: Step, scripts: Sequence[str], inputs: Sequence[str]) -> None:
     """Raises MissingFile if the command starts a script that its working folder cannot have."""
-    for key in unsent_scripts(step):
+    for key in scripts:
         is_declared = any(covers(name, key) for name in inputs)
         if not is_declared and (step.volume is None or not Storage(step.volume, Access.READ).exists(key)):
             raise MissingFile(f"task {step.name!r} starts the script {key!r}, which the project does not have")

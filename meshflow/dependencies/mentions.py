@@ -39,6 +39,8 @@ _PATH = re.compile(r"[\w.*@+][^\n\0\"'`$;&|<>={}\\]{0,250}")
 _COMPUTED_FILE = re.compile(r"\w[\w.*+-]*\.[A-Za-z]\w*")
 """A name at the top with a fixed start and a suffix, as `gain*.txt`. Other patterns there would match too much."""
 _QUOTED = re.compile(r""""([^"\n]*)"|'([^'\n]*)'""")
+_SWITCH = re.compile(r"-[uxeBEIOs]+")
+"""An option of Python or of a shell that takes no value."""
 _IMPORT = re.compile(r"\bimport\b")
 _LISTING = re.compile(r"""\b(?:list\.files|dir|dir_ls|readdir|listdir|scandir)\(\s*(?:path\s*=\s*)?(?:["']([^"']*))?""")
 
@@ -175,7 +177,7 @@ class CommandMentions:
         name = os.path.basename(program)
         operands = [word for word in rest if not word.startswith("-")]
         self.found.words.add(name)
-        self._add_started_script(name, rest)
+        self._add_started_script(program, rest)
         is_own_python = _PYTHON.fullmatch(name) and "-m" not in rest[:2]  # Its imports tell.
         self.found.uses_tools |= not (name in _PLAIN_PROGRAMS or is_own_python)
         if name not in _PLAIN_PROGRAMS and len(rest) > 1:
@@ -199,13 +201,11 @@ class CommandMentions:
                 self._add_argument(argument)
 
     def _add_started_script(self, program: str, arguments: Sequence[str]) -> None:
-        is_interpreter = _INTERPRETER.fullmatch(program)
-        words = [word for word in arguments if not word.startswith("--")]
-        if self._is_predictable and is_interpreter and words and words[0].endswith(SUFFIXES):
-            script = _normalized(_COMPUTED.sub("*", words[0]))
-            if script and "*" not in script and script not in self.found.written:
-                self.found.started_scripts.append(script)
-        self._is_predictable &= program in ("", "set", "mkdir", "echo", "export")
+        script = _normalized(_COMPUTED.sub("*", _started_script(program, arguments)))
+        is_known = script and not _WILDCARDS.search(script) and not script.startswith("../")
+        if self._is_predictable and is_known and script not in self.found.written:
+            self.found.started_scripts.append(script)
+        self._is_predictable &= os.path.basename(program) in ("", "set", "mkdir", "echo", "export")
 
     def _add_argument(self, argument: Argument) -> None:
         text = argument.text
@@ -228,6 +228,17 @@ class CommandMentions:
 
     def _add_written(self, word: str) -> None:
         self.found.written.update(_normalized(posixpath.join(folder, word)) for folder in self._folders)
+
+
+def _started_script(program: str, arguments: Sequence[str]) -> str:
+    """The script behind the switches of an interpreter, or the program if it is a script; empty: neither is known."""
+    name = os.path.basename(program)
+    if not _INTERPRETER.fullmatch(name):
+        return program if program.startswith("./") or ("/" in program and program.endswith(SUFFIXES)) else ""
+    words = [word for word in arguments if not word.startswith("--")]
+    if name in SHELLS or _PYTHON.fullmatch(name):
+        words = [*dropwhile(_SWITCH.fullmatch, words)]
+    return words[0] if words and words[0].endswith(SUFFIXES) else ""
 
 
 def _concatenations(text: str) -> list[str]:

@@ -177,22 +177,27 @@ class NotebookTask(Step):
         is_in_project = bool(self._submitted_notebook) and self._submitted_scripts().project == current_folder()
         return is_in_project and self._workspace is None
 
-    def _located_mentions(self, mentions: "Mentions", values: Mapping[str, object]) -> "Mentions":
-        from meshflow.notebooks import start_folder  # Task processes do not need it.
-
-        vars(self).pop("_start_folder", None)
+    def _add_own_mentions(self, mentions: "Mentions") -> None:
         if isinstance(self._params, dict):
             for value in self._params.values():
                 if isinstance(value, str | PurePath):
                     mentions.add_path(str(value))
         mentions.uses_tools = True
         mentions.started_scripts = []
+
+    def _choose_start_folder(self, mentions: "Mentions", values: Mapping[str, object]) -> None:
+        from meshflow.notebooks import start_folder  # Task processes do not need it.
+
+        vars(self).pop("_start_folder", None)
         folder = os.path.dirname(self._submitted_notebook)
         declared = [text for name in (*self._inputs, *self._outputs) for text in name.patterns(values)]
-        if not folder or not start_folder.is_written_for(folder, mentions, declared, self._submitted_scripts().project):
-            return mentions
-        self._start_folder = folder
-        return start_folder.from_top(folder, mentions)
+        if folder and start_folder.is_written_for(folder, mentions, declared, self._submitted_scripts().project):
+            self._start_folder = folder
+
+    def _located_mentions(self, mentions: "Mentions") -> "Mentions":
+        from meshflow.notebooks import start_folder  # Task processes do not need it.
+
+        return start_folder.from_top(self._start_folder, mentions) if self._start_folder else mentions
 
     def _from_start(self, files: StepFiles) -> StepFiles:
         """The files with the paths that the kernel needs for their labels."""

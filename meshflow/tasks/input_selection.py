@@ -81,7 +81,8 @@ class InputSelector:
         uses = [self._use_of(step, arguments) for step in steps if step.has_files and step._job_role != "builtin"]
         for step in steps:
             if not step.has_files and step._may_start_in_subfolder:
-                self._use_of(step, arguments)
+                values = step._known_values(arguments)
+                step._choose_start_folder(self._read_code(step, values)[0], values)
         self._inputs = {text for use in uses for text in use.inputs}
         written = {*outputs, *(text for use in uses for text in use.outputs)}
         self._outputs = {text: Pattern(text) for text in sorted(written)}
@@ -95,6 +96,14 @@ class InputSelector:
 
     def _use_of(self, step: "Step", arguments: Mapping[str, object]) -> _Use:
         values = step._known_values(arguments)
+        found, scripts = self._read_code(step, values)
+        step._choose_start_folder(found, values)
+        inputs = {text for name in step._inputs for text in name.patterns(values)}
+        outputs = {text for name in (*step._outputs, *step._saved_names) for text in name.patterns(values)}
+        return _Use(step, inputs, outputs, step._located_mentions(found), scripts)
+
+    def _read_code(self, step: "Step", values: Mapping[str, object]) -> tuple[Mentions, dict[str, Mentions]]:
+        """All that the code of a step mentions, and the part of each script."""
         found = CommandMentions().read(step._foreseen_commands(values))
         if (function := getattr(step, "_function", None)) is not None:
             if id(function) not in self._of_function:  # A callable object need not be hashable.
@@ -120,9 +129,8 @@ class InputSelector:
         if step._scripts:
             found.names.difference_update(keys)
             found.started_scripts = [key for key in found.started_scripts if key not in keys]
-        inputs = {text for name in step._inputs for text in name.patterns(values)}
-        outputs = {text for name in (*step._outputs, *step._saved_names) for text in name.patterns(values)}
-        return _Use(step, inputs, outputs, step._located_mentions(found, values), scripts)
+        step._add_own_mentions(found)
+        return found, scripts
 
     def _drop_files_of_others(self, mentions: Mentions, shared: Mentions) -> None:
         """A script that several steps share names the outputs of all, and computes the names of their inputs."""

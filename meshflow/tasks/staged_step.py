@@ -59,7 +59,7 @@ class StagedStep(CallableStep):
 
     @property
     def _may_start_in_subfolder(self) -> bool:
-        """Whether `_located_mentions` decides where it starts, even if it has no files."""
+        """Whether `_choose_start_folder` decides where it starts, even if it has no files."""
         return False
 
     def _take_wanted(self, **fields: Sequence[str]) -> None:
@@ -76,7 +76,13 @@ class StagedStep(CallableStep):
         if keys:
             self._started_scripts = tuple(keys)
 
-    def _located_mentions(self, mentions: "Mentions", values: Mapping[str, object]) -> "Mentions":
+    def _add_own_mentions(self, mentions: "Mentions") -> None:
+        """Called at the submission: add what only this kind of step knows of its code."""
+
+    def _choose_start_folder(self, mentions: "Mentions", values: Mapping[str, object]) -> None:
+        """Called at the submission: decide in which folder its code starts."""
+
+    def _located_mentions(self, mentions: "Mentions") -> "Mentions":
         """Called at the submission: the paths in its code, from the top of its working folder."""
         return mentions
 

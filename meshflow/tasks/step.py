@@ -662,13 +662,3 @@ class Step(StagedStep):
                 f"{type(self).__name__} needs one of the kind {' or '.join(map(repr, self.kinds))}"
             )
         return executor
-
-
-def given_names(step: Step) -> set[str]:
-    """For clients, which read no private member of a task."""
-    return step._given_names
-
-
-def unsent_scripts(step: Step) -> tuple[str, ...]:
-    """As `given_names`."""
-    return step._unsent_scripts

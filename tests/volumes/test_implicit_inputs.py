@@ -211,7 +211,8 @@ def test_a_recursive_search_of_declared_inputs_does_not_stop_at_outputs(client: 
 
 def test_a_subcommand_is_not_taken_for_a_folder_of_outputs(client: Client, top: Path) -> None:
     write(top, {"out/old": ""})
-    done = run(client, top, step("old", "true"), step("tool", "expr out : o"))
+    tool = "ShellTask('tool', 'expr out : o > count', outputs=['count'])()"  # An output in `out` would hide the guess.
+    done = run(client, top, step("old", "true"), tool)
     assert "have not got" not in notes(done)
 
 
