@@ -88,6 +88,12 @@ class TaskAttempt(Struct, frozen=False, kw_only=True):
         """For a step: the scripts that its command starts, and that only its inputs can provide."""
         return getattr(self.task, "_unsent_scripts", ())
 
+    @property
+    def project_environments(self) -> list[str]:
+        """For a step with files: the relative paths of the environments in the project that it uses."""
+        found = getattr(self.task, "_used_environments", None)
+        return [] if found is None else found.keys
+
     @staticmethod
     def given_names(task: BaseTask) -> set[str]:
         """The names of the values that a step gets. A submission asks before there is an attempt."""

@@ -60,7 +60,7 @@ class Mentions:
     """What it appends to computed names, as it does for the sidecar of an input."""
     written: set[str] = field(default_factory=set)
     words: set[str] = field(default_factory=set)
-    """The names of programs and packages, among other words."""
+    """The names of programs, long options and packages, among other words."""
     subcommands: set[str] = field(default_factory=set)
     """The first of several arguments of tools, as in `samtools index a.bam`."""
     uses_tools: bool = False
@@ -177,6 +177,7 @@ class CommandMentions:
         name = os.path.basename(program)
         operands = [word for word in rest if not word.startswith("-")]
         self.found.words.add(name)
+        self.found.words.update(word.partition("=")[0] for word in rest if word.startswith("--"))
         self._add_started_script(program, rest)
         is_own_python = _PYTHON.fullmatch(name) and "-m" not in rest[:2]  # Its imports tell.
         self.found.uses_tools |= not (name in _PLAIN_PROGRAMS or is_own_python)

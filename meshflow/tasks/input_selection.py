@@ -21,6 +21,7 @@ from meshflow.dependencies.mentions import EVERYTHING, CommandMentions, Mentions
 from meshflow.dependencies.named_files import WORD, read_text
 from meshflow.dependencies.scripts import _MAGIC, SUFFIXES, ScriptReader
 from meshflow.tasks import settings_files
+from meshflow.tasks.environment_selection import EnvironmentSelector
 from meshflow.volumes.implicit_inputs import MAX_FILES
 from meshflow.volumes.keys import ALL, RESERVED, is_outside, is_tree
 from meshflow.volumes.patterns import Pattern, escape
@@ -35,6 +36,7 @@ _USUAL_DEPTH = 4
 _MAX_ENDINGS = 8
 _MAX_LISTED = 200
 
+_KINDS_IN_IMAGES = ("docker", "nbdocker")
 _CONFIGURATIONS = (".json", ".yaml", ".yml", ".toml", ".ini", ".cfg", ".conf")
 
 _is_file_name = re.compile(r"(?:[\w.@+-]+/)*[\w.@+-]*\.[A-Za-z]\w{0,11}").fullmatch
@@ -67,7 +69,7 @@ class InputSelector:
         self._real = cache(os.path.realpath)
         self._is_file = cache(os.path.isfile)
         self._is_folder = cache(os.path.isdir)
-        self._is_environment = cache(_is_environment)
+        self._environments = EnvironmentSelector(lambda top, key: self._of_script(top, key, frozenset()))
         self._outputs_for = cache(self._find_outputs)
         self._is_declared = cache(self._find_declaration)
         self._inputs: set[str] = set()
@@ -160,14 +162,15 @@ class InputSelector:
         declared = (use.inputs | use.outputs) - {ALL}
         configured = self._configured_files(top, mentions.names | use.inputs)
         names = {*filter(_is_key, (mentions.names | configured) - mentions.written - declared)}
-        names = {name for name in names if not self._is_environment(f"{top}/{name.partition('/')[0]}")}
+        names = {name for name in names if not self._environments.above(top, name)}  # A copy would lack its packages.
+        self._select_environments(use, top, declared)
         settings = settings_files.settings_of(mentions) - declared
         present = {name for name in names | settings if self._is_file(f"{top}/{name}")}
         others = [folder for folder in self._projects if folder != top]
         elsewhere = {x for x in (names | settings) - present for folder in others if self._is_file(f"{folder}/{x}")}
         vars(step).pop("_project_files", None)  # The step of a `Dag` may have been submitted before.
         step._take_started_scripts([key for key in mentions.started_scripts if _is_key(key)])
-        patterns = {*filter(_is_key, mentions.patterns)}
+        patterns = {text for text in mentions.patterns if _is_key(text) and not self._environments.above(top, text)}
         if not has_project:
             matched = [text for text in patterns if _has_undeclared_match(top, text, declared)]
             step._take_wanted(unavailable=sorted({*present, *elsewhere, *matched}))
@@ -197,6 +200,16 @@ class InputSelector:
         if unwatched := hidden | {name for name in present - settings if not _is_file_name(name)}:
             step._project_files = tuple(sorted(unwatched))
 
+    def _select_environments(self, use: _Use, top: str, declared: set[str]) -> None:
+        step = use.step
+        vars(step).pop("_environments", None)
+        if step.kinds[0] in _KINDS_IN_IMAGES:
+            return
+        env = step._env if step._job_role == "command" else None
+        found = self._environments.select(top, use.mentions, declared, env)
+        if found is not None:
+            step._environments = tuple(found)
+
     def _configured_files(self, top: str, names: set[str]) -> set[str]:
         """The files that the configuration files among these names list, unless a step declares them."""
         listed = {key for name in names if name.endswith(_CONFIGURATIONS) for key in self._listed_in(top, name)}
@@ -209,6 +222,7 @@ class InputSelector:
         texts = filter(_is_key, (mentions.guesses - commands) | searched | settings_files.package_folders(mentions))
         patterns = [Pattern(text) for text in texts if text.rstrip("/") not in {*mentions.written, *declared}]
         existing = [each for each in patterns if self._is_folder(f"{top}/{each.top}")]
+        existing = [each for each in existing if not self._environments.above(top, each.text)]
         return {each.text for each in existing if not any(map(each.covers, declared))}
 
 
@@ -227,11 +241,6 @@ def _listed_in(top: str, name: str) -> set[str]:
     words = dict.fromkeys(map(posixpath.normpath, WORD.findall(read_text(f"{top}/{name}"))))
     keys = [word for word in words if _is_file_name(word) and _is_key(word)]
     return {key for key in keys[:_MAX_LISTED] if os.path.isfile(f"{top}/{key}")}
-
-
-def _is_environment(folder: str) -> bool:
-    """The copy of a program from there would run with other packages."""
-    return os.path.exists(f"{folder}/pyvenv.cfg") or os.path.exists(f"{folder}/conda-meta")
 
 
 def _has_undeclared_match(folder: str, text: str, declared: Iterable[str]) -> bool:

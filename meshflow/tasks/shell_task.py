@@ -134,6 +134,8 @@ class ShellTask(CommandStep):
     def _command_env(self) -> dict[str, str]:
         inherited = (*pinned_variables, *shared_variables(misfit.profile), *self._inherit)
         env = _variables_of_node(inherited, *environment().items()) | self._env
+        if (environments := self._used_environments) is not None:
+            env |= environments.variables()
         return env if importer.active is None else env | importer.active.with_local_paths(env)
 
     def _execute(

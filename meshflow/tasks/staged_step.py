@@ -1,10 +1,10 @@
 """The files of a step: their names with the values of an attempt, and the working folder that has them."""
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, BinaryIO
+from typing import TYPE_CHECKING, Any, BinaryIO
 
 from meshflow.config.spelling import unspelled
 from meshflow.errors import UsageError
@@ -28,6 +28,7 @@ from meshflow.volumes.places import folder_of
 
 if TYPE_CHECKING:
     from meshflow.dependencies.mentions import Mentions
+    from meshflow.tasks.project_environments import ProjectEnvironments
     from meshflow.tasks.step_scripts import StepScripts
     from meshflow.volumes.implicit_inputs import ImplicitInputs
     from meshflow.volumes.staging import Staging
@@ -56,6 +57,16 @@ class StagedStep(CallableStep):
     """Those of them whose absence no attempt records. They are in its fingerprint, so that a retry notices new ones."""
     _started_scripts: tuple[str, ...] = ()
     """The scripts that its command starts, and that were not submitted."""
+    _environments: tuple[Any, ...] = ()
+    """The fields of `ProjectEnvironments`; empty: it uses no environment in the project."""
+
+    @property
+    def _used_environments(self) -> "ProjectEnvironments | None":
+        if not self._environments:
+            return None
+        from meshflow.tasks.project_environments import ProjectEnvironments  # Few steps need it.
+
+        return ProjectEnvironments(*self._environments)
 
     @property
     def _may_start_in_subfolder(self) -> bool:
@@ -291,7 +302,11 @@ class StagedStep(CallableStep):
         staging = self._staging(data, self._optional_keys(files))
         staging.owned = self._owned_trees(files)
         staging.find_implicit = self._implicit_search(files)
-        with staging.folder(files.inputs, files.outputs, report, scripts) as folder:
+        environments = self._used_environments
+        with (
+            staging.folder(files.inputs, files.outputs, report, scripts) as folder,
+            nullcontext() if environments is None else environments.linked(self.name, folder),
+        ):
             if files.log is None or self._volume is None:
                 yield folder, None
             else:

@@ -66,6 +66,7 @@ _NOT_FINGERPRINTED = (
         "_chosen",
         "_scripts",
         "_wanted",
+        "_environments",
         "_started_scripts",
     ),
 )

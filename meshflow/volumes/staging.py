@@ -319,7 +319,9 @@ class Staging:
             return missing_script_hint(str(failure), folder)
         for top in {key.partition("/")[0] for key in found if "/" in key}:
             if self.storage.exists(f"{top}/pyvenv.cfg"):
-                return f"a step does not get the environment {top}; activate it, and start its programs by their names"
+                return (
+                    f"the step has not got the environment {top}; name a program there directly, as in {top}/bin/python"
+                )
         return f"the volume has {format_keys({*found}, 3)}, but a step finds only what it declares in inputs="
 
     def _hint_at_links(self) -> None:

@@ -297,6 +297,32 @@ def test_a_caller_makes_no_call_after_it_has_missed_a_file(project):
     assert [len(project.hosts_of(name)) for name in ("charge", "wrong", "ship", "close")] == [1, 0, 1, 1]
 
 
+IN_ENVIRONMENT = """
+    @workflow
+    def main():
+        command = ".venv/bin/python -c 'import os; print(os.uname().nodename)' | tee -a {marks}/step > host.txt"
+        step = ShellTask("step", command, outputs=["host.txt"], queue={queue!r}, priority=1)()
+        return task(lambda: 0, name="last")(after=[step, task(lambda: note("later"), name="later")()])
+"""
+
+
+@pytest.mark.parametrize("has_copy", [False, True])
+def test_a_step_uses_the_environment_of_the_project_only_where_it_is(project, has_copy):
+    for queue in ("task", "far"):
+        for host in ["home", "other"] if has_copy else ["home"]:
+            project.create(IN_ENVIRONMENT.format(marks=project.marks, queue=queue), host=host)
+            subprocess.run([sys.executable, "-m", "venv", "--without-pip", project.on(host) / ".venv"], check=True)
+        if queue == "far":
+            project.submit()
+            assert project.code
+            assert "does not see the project" in project.said
+        else:
+            project.submit(first_on_other=["later"])
+            assert (project.on("home") / "host.txt").read_text() == "home\n"
+            assert "'step' (.venv)" in project.said
+    assert project.hosts_of("step") == ["home"]
+
+
 def test_a_task_that_may_run_only_once_starts_in_the_project(project):
     project.create("""
     @task(at_most_once=True)

@@ -346,13 +346,6 @@ def test_a_row_gets_a_file_at_the_top_whose_name_it_computes(client: Client, top
     assert outputs(top) == {"1": b"7"}
 
 
-def test_a_step_does_not_get_the_python_of_an_environment_without_its_packages(client: Client, top: Path) -> None:
-    subprocess.run([sys.executable, "-m", "venv", "--without-pip", top / ".venv"], check=True)
-    handle = run(client, top, step("prefix", ".venv/bin/python -V"))
-    assert handle.wait(PATIENCE_S) is State.FAILED
-    assert "activate it" in handle.reason
-
-
 def test_a_function_returns_absolute_paths_of_the_project(client: Client, top: Path) -> None:
     lines = ["@task(inputs=['data/a.csv'])", "def locate():", "    path = Path('data/a.csv').resolve()"]
     lines += ["    return {'path': path, 'all': [str(path), 'other']}", "return locate()"]
