@@ -33,7 +33,6 @@ _TEMPLATE_FIELD = re.compile(r"%[\d.]*[sdif]|(?<!\$)\{\w*(?::[\w.]*)?\}")
 _ENDING = re.compile(r"\*((?:[_-][\w-]*)?(?:\.[\w-]+)*\.[A-Za-z]\w*)")
 _INNER_CALL = re.compile(r"(?<![\w.])([\w.]+)\(([^()\n]{0,250})\)")
 _JOINING_CALLS = {"paste0": "", "str_c": "", "string": "", "file.path": "/", "here": "/", "joinpath": "/"}
-_MAX_NESTING = 4
 _WILDCARDS = re.compile(r"(?:[*?]|\[[^\]/]+\])+")
 _PATH = re.compile(r"[\w.*@+][^\n\0\"'`$;&|<>={}\\]{0,250}")
 _COMPUTED_FILE = re.compile(r"\w[\w.*+-]*\.[A-Za-z]\w*")
@@ -58,6 +57,8 @@ class Mentions:
     """Patterns that it searches in all folders."""
     endings: set[str] = field(default_factory=set)
     """What it appends to computed names, as it does for the sidecar of an input."""
+    listed: set[str] = field(default_factory=set)
+    """The texts in its lists and large tables. As in a configuration file, they may be the files of many steps."""
     written: set[str] = field(default_factory=set)
     words: set[str] = field(default_factory=set)
     """The names of programs, long options and packages, among other words."""
@@ -77,6 +78,7 @@ class Mentions:
         self.guesses |= other.guesses
         self.anywhere |= other.anywhere
         self.endings |= other.endings
+        self.listed |= other.listed
         self.written |= other.written
         self.words |= other.words
         self.subcommands |= other.subcommands
@@ -253,8 +255,9 @@ def _concatenations(text: str) -> list[str]:
         found.append(_JOINING_CALLS[call[1]].join(each[0][1:-1] if each else UNKNOWN for each in literals))
         return f'"{found[-1]}"'
 
-    for _ in range(_MAX_NESTING):
-        text = _INNER_CALL.sub(evaluate, text)
+    call_count = 1
+    while call_count:
+        text, call_count = _INNER_CALL.subn(evaluate, text)
     return found
 
 

@@ -63,10 +63,15 @@ def _listing(folder: str, _identity: object) -> list[str]:
     return sorted(os.listdir(folder))
 
 
-def _read(path: str) -> str:
+def read_large_text(path: str, max_bytes: int) -> str:
+    """As `read_text`, with another limit. The content is not kept."""
+    return _read(path, max_bytes)
+
+
+def _read(path: str, max_bytes: int = _MAX_TEXT_BYTES) -> str:
     with suppress(OSError, ValueError):
         found = states.status(path)
-        if stat.S_ISREG(found.st_mode) and found.st_size <= _MAX_TEXT_BYTES:
+        if stat.S_ISREG(found.st_mode) and found.st_size <= max_bytes:
             with open(path, "rb", buffering=0) as file:
                 data = file.read()
             return "" if b"\0" in data else os.fsdecode(data)

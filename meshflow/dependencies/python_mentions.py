@@ -4,7 +4,7 @@ import ast
 import inspect
 import posixpath
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from functools import lru_cache
 from pathlib import PurePath
@@ -24,6 +24,8 @@ _RENAMING = ("with_name", "with_suffix", "replace")
 _LISTING = ("listdir", "scandir", "walk", "iterdir")
 _STARTING = ("system", "popen", "run", "call", "check_call", "check_output", "getoutput", "Popen")
 _WRITING = ("write_text", "write_bytes", "to_csv", "savefig")
+_LARGE_TABLE = 100
+"""A smaller dictionary is taken for settings."""
 
 
 @lru_cache(maxsize=256)
@@ -50,9 +52,9 @@ def of_function(function: object) -> Mentions:
                 values.update(zip(each.__code__.co_freevars, cells, strict=True))
             constants = {name: str(value) for name, value in values.items() if isinstance(value, str | PurePath)}
             found.update(_of_code(each.__code__, constants))
-            for value in (*(each.__defaults__ or ()), *_strings_in_tables(values.values())):
-                if isinstance(value, str | PurePath):
-                    found.add_path(str(value))
+            _add_tables(found, [each.__defaults__ or (), *(x.values() for x in values.values() if type(x) is dict)])
+            for table in [value for value in values.values() if type(value) in (list, tuple)]:
+                found.listed.update(str(value) for value in table if isinstance(value, str | PurePath))
     return found
 
 
@@ -60,9 +62,12 @@ def _is_users(function: FunctionType) -> bool:
     return str(function.__module__).partition(".")[0] != "meshflow"
 
 
-def _strings_in_tables(values: Iterable[object]) -> list[object]:
-    """The values in small dictionaries of settings."""
-    return [each for table in values if type(table) is dict and len(table) < 100 for each in table.values()]
+def _add_tables(found: Mentions, tables: Iterable[Collection[object]]) -> None:
+    for table in tables:
+        add = found.add_path if len(table) < _LARGE_TABLE else found.listed.add
+        for value in table:
+            if isinstance(value, str | PurePath):
+                add(str(value))
 
 
 def _of_code(code: CodeType, constants: Mapping[str, str]) -> Mentions:

@@ -12,13 +12,12 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import cache
-from itertools import islice
 from pathlib import PurePath
 from typing import TYPE_CHECKING, NamedTuple
 
 from meshflow.dependencies import python_mentions
 from meshflow.dependencies.mentions import EVERYTHING, CommandMentions, Mentions
-from meshflow.dependencies.named_files import WORD, read_text
+from meshflow.dependencies.named_files import WORD, read_large_text
 from meshflow.dependencies.scripts import _MAGIC, SUFFIXES, ScriptReader
 from meshflow.tasks import settings_files
 from meshflow.tasks.environment_selection import EnvironmentSelector
@@ -30,16 +29,16 @@ from meshflow.volumes.places import folder_of
 if TYPE_CHECKING:
     from meshflow.tasks.step import Step
 
-_MAX_ABSENT = 40
-"""Each attempt looks for so many files that do not exist at the submission."""
 _USUAL_DEPTH = 4
-_MAX_ENDINGS = 8
-_MAX_LISTED = 200
+_MAX_TEXT_BYTES = 16 * 1024 * 1024
+"""A larger file is data, which names no inputs. Each submission would have to search it."""
 
 _KINDS_IN_IMAGES = ("docker", "nbdocker")
 _CONFIGURATIONS = (".json", ".yaml", ".yml", ".toml", ".ini", ".cfg", ".conf")
 
 _is_file_name = re.compile(r"(?:[\w.@+-]+/)*[\w.@+-]*\.[A-Za-z]\w{0,11}").fullmatch
+_find_suffix = re.compile(r"\.[A-Za-z]").search
+"""A quick test, which spares a file of numbers the search for names."""
 
 
 class _Use(NamedTuple):
@@ -160,8 +159,9 @@ class InputSelector:
             self.readers.setdefault(path, []).append(step)
 
         declared = (use.inputs | use.outputs) - {ALL}
-        configured = self._configured_files(top, mentions.names | use.inputs)
-        names = {*filter(_is_key, (mentions.names | configured) - mentions.written - declared)}
+        listed = self._listed_files(top, mentions, use.inputs) - mentions.names - mentions.written - declared
+        excess = set(sorted(listed)[:MAX_FILES]) if len(listed) > MAX_FILES else set()
+        names = {*filter(_is_key, mentions.names - mentions.written - declared), *(() if excess else listed)}
         names = {name for name in names if not self._environments.above(top, name)}  # A copy would lack its packages.
         self._select_environments(use, top, declared)
         settings = settings_files.settings_of(mentions) - declared
@@ -173,16 +173,15 @@ class InputSelector:
         patterns = {text for text in mentions.patterns if _is_key(text) and not self._environments.above(top, text)}
         if not has_project:
             matched = [text for text in patterns if _has_undeclared_match(top, text, declared)]
-            step._take_wanted(unavailable=sorted({*present, *elsewhere, *matched}))
+            step._take_wanted(unavailable=sorted({*present, *elsewhere, *excess, *matched}))
             return
 
-        absent = sorted(filter(_is_file_name, names - present), key=lambda name: ("/" not in name, name))
-        asked = [*(present - settings), *absent[:_MAX_ABSENT]]
+        asked = [*(present - settings), *filter(_is_file_name, names - present)]
         guesses = self._guesses(mentions, top, declared)
         hidden = self._hidden_files(top) - declared if mentions.uses_tools else set()
-        endings = sorted(mentions.endings)[:_MAX_ENDINGS] if use.inputs else []
+        endings = sorted(mentions.endings) if use.inputs else []
         if not (asked or settings or hidden or guesses or endings or patterns - {EVERYTHING}):
-            step._take_wanted(unavailable=sorted(elsewhere))
+            step._take_wanted(unavailable=sorted(elsewhere | excess))
             return
         unusable = settings_files.unusable(top, settings)
         wanted = (*asked, *settings, *hidden, *guesses, *(patterns - {EVERYTHING}))
@@ -194,7 +193,7 @@ class InputSelector:
             required=sorted(required & patterns),
             guesses=sorted(guesses),
             outputs=sorted({output for text in wanted for output in self._outputs_for(text)} | sidecar_outputs),
-            unavailable=sorted(unusable | elsewhere),
+            unavailable=sorted(unusable | elsewhere | excess),
             endings=endings,
         )
         if unwatched := hidden | {name for name in present - settings if not _is_file_name(name)}:
@@ -210,9 +209,10 @@ class InputSelector:
         if found is not None:
             step._environments = tuple(found)
 
-    def _configured_files(self, top: str, names: set[str]) -> set[str]:
-        """The files that the configuration files among these names list, unless a step declares them."""
-        listed = {key for name in names if name.endswith(_CONFIGURATIONS) for key in self._listed_in(top, name)}
+    def _listed_files(self, top: str, mentions: Mentions, inputs: set[str]) -> set[str]:
+        """The files that the configuration files and the tables of a step list, unless a step declares them."""
+        files = [name for name in mentions.names | inputs if name.endswith(_CONFIGURATIONS)]
+        listed = _files_among(top, mentions.listed).union(*(self._listed_in(top, name) for name in files))
         return {key for key in listed if not self._is_declared(escape(key))}
 
     def _guesses(self, mentions: Mentions, top: str, declared: set[str]) -> set[str]:
@@ -232,15 +232,19 @@ def _is_key(path: str) -> bool:
 
 def _at_all_depths(top: str, name: str) -> set[str]:
     """Patterns for a name in any folder: at the usual depths, and at those where the project has it now."""
-    found = islice(glob.iglob(f"**/{name}", root_dir=top, recursive=True), MAX_FILES + 1)
+    found = glob.iglob(f"**/{name}", root_dir=top, recursive=True)
     depths = {*range(_USUAL_DEPTH), *(path.count("/") - name.count("/") for path in found)}
     return {"*/" * depth + name for depth in depths}
 
 
 def _listed_in(top: str, name: str) -> set[str]:
-    words = dict.fromkeys(map(posixpath.normpath, WORD.findall(read_text(f"{top}/{name}"))))
-    keys = [word for word in words if _is_file_name(word) and _is_key(word)]
-    return {key for key in keys[:_MAX_LISTED] if os.path.isfile(f"{top}/{key}")}
+    text = read_large_text(f"{top}/{name}", _MAX_TEXT_BYTES)
+    return _files_among(top, {*WORD.findall(text)}) if _find_suffix(text) else set()
+
+
+def _files_among(top: str, words: Iterable[str]) -> set[str]:
+    keys = {posixpath.normpath(word) for word in words if _is_file_name(word)}
+    return {key for key in keys if _is_key(key) and os.path.isfile(f"{top}/{key}")}
 
 
 def _has_undeclared_match(folder: str, text: str, declared: Iterable[str]) -> bool:
@@ -254,7 +258,7 @@ def _of_script(folder: str, key: str, modules: frozenset[str]) -> Mentions:
     path = f"{folder}/{key}"
     if key.endswith(".ipynb"):
         return _of_notebook(path, modules)
-    text = read_text(path)
+    text = read_large_text(path, _MAX_TEXT_BYTES)
     first_line = text.partition("\n")[0] if text.startswith("#!") else ""
     if key.endswith(".py") or "python" in first_line:
         return python_mentions.of_source(text, key, modules)

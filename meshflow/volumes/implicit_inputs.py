@@ -23,7 +23,8 @@ MAX_BYTES = 256 * 1024 * 1024
 """The limits for one name or pattern. More is data, which each step would copy."""
 
 _MAX_LOOKUPS = 100
-"""More sidecars are found by listing their folders."""
+_FEW_INPUTS = 6
+"""More sidecars of more inputs are found by listing their folders. The rows of a map must not each list a folder."""
 
 _TOO_LARGE = "it is too large to be copied without a declaration"
 _HAS_OUTPUTS = "it includes outputs of steps"
@@ -90,7 +91,7 @@ class ImplicitInputs:
         files = [key for key in inputs if not (is_outside(key) or is_tree(key) or Pattern(key).wildcards)]
         stems = [(key, stem) for key in files for stem in (posixpath.splitext(key)[0], key)]
         names = [stem + ending for key, stem in stems for ending in endings if not key.endswith(ending)]
-        if len(names) <= _MAX_LOOKUPS:
+        if len(names) <= _MAX_LOOKUPS or len(files) <= _FEW_INPUTS:
             return names
         found: set[str] = set()
         for folder in sorted({posixpath.dirname(key) for key in files}):

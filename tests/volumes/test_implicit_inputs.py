@@ -21,6 +21,7 @@ from meshflow.config.parameter_files import CommandArguments
 from meshflow.errors import UsageError
 from meshflow.protocol.records import State
 from meshflow.session.runs.provenance import provenance
+from meshflow.volumes.implicit_inputs import MAX_FILES
 from tests.patience import PATIENCE_S
 from tests.system.real_mesh import eventually
 from tests.volumes.pipelines import ran
@@ -252,6 +253,46 @@ def test_a_row_gets_the_sidecar_of_its_input(client: Client, top: Path, sidecar:
     write(top, {f"data/b{name[1:]}": "" for name in names})
     assert ran(completed(run(client, top)))["side"] == 1
     assert outputs(top) == {"a": b"True\n", "b": b"True\n"}
+
+
+def test_no_limit_hides_a_file_that_a_step_names(client: Client, top: Path) -> None:
+    endings = [f".e{number:02}" for number in range(60)]
+    listed = [f"listed/{number}.txt" for number in range(250)]
+    padding = "#" * 300_000
+    count = "print(sum(map(os.path.exists, json.load(open('conf/{}.json'))['files'])))"
+    scripts = {
+        "endings": "\n".join(f"print(os.path.exists(sys.argv[1] + {ending!r}))" for ending in endings),
+        "listed": count.format("many"),
+        "large": count.format("large"),
+        "long": f"{padding}\nprint(os.path.exists('exclude.txt'))",
+    }
+    write(top, {f"scripts/{name}.py": f"{IMPORTS}import sys\n{text}" for name, text in scripts.items()})
+    write(top, dict.fromkeys([*listed, f"data/a.csv{endings[-1]}"], ""))
+    write(top, {"conf/many.json": json.dumps({"files": listed})})
+    write(top, {"conf/large.json": json.dumps({"remark": padding, "files": ["exclude.txt"]})})
+    commands = {name: f"{sys.executable} scripts/{name}.py data/a.csv" for name in scripts}
+    expected = {name: subprocess.check_output(text, shell=True, cwd=top) for name, text in commands.items()}
+    lines = [step(name, text, "inputs=['data/a.csv']") for name, text in commands.items()]
+    lines += [f"TABLE = dict(enumerate({listed}))", "@task(outputs=['out/table'])", "def table():"]
+    lines += ["    Path('out/table').write_text(str(sum(Path(each).exists() for each in TABLE.values())))", "table()"]
+    lines += [f"LIST = {listed}", "@task(outputs=['out/list'])", "def in_list():"]
+    lines += ["    Path('out/list').write_text(str(sum(Path(each).exists() for each in LIST)))", "in_list()"]
+    assert notes(run(client, top, *lines)) == "[]"
+    assert outputs(top) == expected | {"table": b"250", "list": b"250"}
+
+
+def test_a_step_gets_each_file_that_a_task_creates_under_a_name_in_its_code(client: Client, top: Path) -> None:
+    names = [f"late{number:02}.txt" for number in range(50)]
+    write(top, {"scripts/late.py": f"import os\nprint(sum(map(os.path.exists, {names})))"})
+    make = f"task(lambda: (HERE / {names[-1]!r}).touch(), name='make')()"
+    completed(run(client, top, step("late", "$python scripts/late.py").removesuffix("()") + f"(after={make})"))
+    assert outputs(top) == {"late": b"1\n"}
+
+
+def test_a_step_is_told_of_a_list_with_too_many_files(client: Client, top: Path) -> None:
+    listed = [f"listed/{number}.txt" for number in range(MAX_FILES + 1)]
+    write(top, dict.fromkeys(listed, "") | {"conf/many.json": json.dumps(listed)})
+    assert "list (listed/0.txt" in notes(run(client, top, step("list", "cat conf/many.json")))
 
 
 def test_a_step_with_many_inputs_gets_their_sidecars(client: Client, top: Path) -> None:
