@@ -1,6 +1,7 @@
-"""Finds the code of a submission that names a certain file, in any task or at the top of a script.
+"""Finds the code of a submission that may read a certain file, in any task or at the top of a script.
 
-Only text is read, so the code need not open the file, and a name that is computed as a whole is missed.
+Only text is read, so the code need not open the file. A computed name is known by its parts: the folder or the suffix
+of the file, or a variable that has its path. Code that parses the format of the file counts whatever it names.
 """
 
 import ast
@@ -17,23 +18,46 @@ from meshflow.interpreter import outline
 from meshflow.packing.submission import Submission
 from meshflow.sources.script import current_folder
 
-_PLACEHOLDER = re.compile(r"\$\{?\w+\}?|\{\w*\}")
+_PLACEHOLDER = re.compile(r"\$+\{?\w+\}?|\{\w*\}|%(?:\(\w+\))?s")
 _UNKNOWN_START = re.compile(r".*\*\*/|(?:[~.]*/)*")
 _COMMENT = re.compile(r"^[ \t]*#.*", re.MULTILINE)
+_NAME = re.compile(r"\w+")
+_YAML_PARSER = re.compile(r"(?i)\b(?:import yaml|from yaml|yaml(?:\.\w*load|::)|ruamel|omegaconf|read_yaml|yq\b)")
+_PARSERS = {
+    ".yaml": _YAML_PARSER,
+    ".yml": _YAML_PARSER,
+    ".toml": re.compile(r"(?i)\b(?:toml(?:lib|i|kit)|toml\.(?:load|parse)|parseTOML)"),
+    ".json": re.compile(r"\b(?:json\.load|read_json|fromJSON|JSON\.parse|jq\b)"),
+}
 
 
 def code_naming(submission: Submission, file: str) -> list[str]:
-    """The paths of those scripts, modules and notebooks of a submission that name the file at this absolute path."""
-    return [path for path in _code_of(submission) if names_file(_texts_of(path), file)]
+    """The paths of the scripts, modules and notebooks of a submission that may read the file at this absolute path."""
+    variables = {name for name, text in os.environ.items() if names_file([text], file, is_whole=True)}
+    return [path for path in _code_of(submission) if _may_read(path, file, variables)]
 
 
-def names_file(texts: Iterable[str], file: str) -> bool:
-    """Whether a word in these texts is the end of the file's path, or a pattern for it."""
+def _may_read(path: str, file: str, variables: set[str]) -> bool:
+    code = _cells_of(path) if path.endswith(".ipynb") else read_text(path)
+    parser = _PARSERS.get(PurePath(file).suffix.lower())
+    if parser is not None and parser.search(_COMMENT.sub("", code)):
+        return True
+    texts = [*_texts_of(path, code)]
+    return names_file(texts, file) or any(not variables.isdisjoint(_NAME.findall(text)) for text in texts)
+
+
+def names_file(texts: Iterable[str], file: str, *, is_whole: bool = False) -> bool:
+    """Whether a word in these texts is the end of the file's path, or a pattern for it. Unless `is_whole`, the file's
+    suffix and its subfolder of the project count too."""
     path = PurePath(file)
+    has_subfolder = not PurePath(current_folder()).is_relative_to(path.parent)
     for word in {word for text in texts for word in WORD.findall(_PLACEHOLDER.sub("*", text))}:
         pattern = _UNKNOWN_START.sub("", word, count=1)
-        is_specific = pattern.endswith((path.suffix or path.name, f"{path.parent.name}/*"))
+        is_specific = pattern.endswith((path.suffix or path.name, f"{path.parent.name}/*", f"{path.stem}.*"))
         if is_specific and path.match(pattern):
+            return True
+        is_folder = has_subfolder and PurePath(pattern).name == path.parent.name and path.parent.match(pattern)
+        if pattern and not is_whole and (is_folder or pattern == path.suffix):
             return True
     return False
 
@@ -51,8 +75,7 @@ def _code_of(submission: Submission) -> list[str]:
     return [*found]
 
 
-def _texts_of(path: str) -> Iterable[str]:
-    text = _cells_of(path) if path.endswith(".ipynb") else read_text(path)
+def _texts_of(path: str, text: str) -> Iterable[str]:
     tree = outline.parse(text) if path.endswith((".py", ".ipynb")) else None
     return [_COMMENT.sub("", text)] if tree is None else _strings_in(tree)
 

@@ -1,7 +1,7 @@
 """Protects against code that reads a parameter file itself, and so misses the values that override the file.
 
-A step that declares or gets the file is refused. Other code that names it gets a warning, because it may use only other
-values of the file, or not read it at all.
+A step that declares or gets the file is refused. Other code that may read it gets a warning, because it may use only
+other values of the file, or not read it at all.
 """
 
 import logging
@@ -44,12 +44,13 @@ def check_overrides(
                 "change the value in that file, or pass the value to the task"
             )
     places = [*map(_short_name, code_naming(submission, file))]
-    if names_file(paths_in(submission.arguments.values()), file):
+    values = submission.arguments.values()
+    if names_file([*paths_in(values), *(each for each in values if isinstance(each, str))], file):
         places.append("an argument")
     if places:
         _log.warning(
-            "note: %s names %s, and code that reads this file misses the override of %s; change the value in that "
-            "file, or use the argument of the workflow",
+            "note: %s may lead to %s, and code that reads this file misses the override of %s; change the value in "
+            "that file, or use the argument of the workflow",
             *(places[0], _short_name(file), ", ".join(dict.fromkeys(map(".".join, changed)))),
         )
 

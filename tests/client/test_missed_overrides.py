@@ -18,6 +18,12 @@ FILES = {
     "scripts/indirect.py": "import load",
     "scripts/load.R": "yaml::read_yaml(file.path('config', 'config.yaml'))",
     "scripts/plain.sh": "# It needs no config/config.yaml\necho",
+    "scripts/listed.py": "import os\nfor name in os.listdir('config'):\n    open(os.path.join('config', name))",
+    "scripts/parsed.py": "import sys, yaml\nyaml.safe_load(open(input()))",
+    "scripts/percent.py": "import sys\nopen('config/%s.yaml' % sys.argv[1])",
+    "scripts/suffix.py": "import sys\nopen(sys.argv[1] + '.yaml')",
+    "scripts/variable.py": "import os\nopen(os.environ['SETTINGS'])",
+    "scripts/parts.sh": 'cat "$1/$2.yaml"',
     "load.ipynb": json.dumps(NOTEBOOK | {"cells": [CELL | {"source": "open('config/config.yaml')"}]}),
     "workflow/settings.py": "def load():\n    return open('config/config.yaml').read()",
 }
@@ -29,6 +35,7 @@ from meshflow import NotebookTask, ShellTask, read_params, task, workflow
 def flow(width: int = 0, fit: dict = {{}}, other: str = ""):
     {body}
 '''
+COMPUTING = ("listed", "parsed", "percent", "suffix", "variable")
 DECLARED = "ShellTask('s', 'cat config/config.yaml > out', inputs=['config/config.yaml'], outputs=['out'])()"
 
 
@@ -36,6 +43,7 @@ DECLARED = "ShellTask('s', 'cat config/config.yaml > out', inputs=['config/confi
 def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     write(tmp_path, FILES)
     monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("SETTINGS", "config/config.yaml")
 
 
 def submit(body: str, typed: dict[str, str], top: str = "") -> Submission:
@@ -52,6 +60,11 @@ def submit(body: str, typed: dict[str, str], top: str = "") -> Submission:
         ("", "ShellTask('s', 'Rscript scripts/load.R')()"),
         ("", "ShellTask('s', 'cat config/*.yaml > out', outputs=['out'])()"),
         ("", "ShellTask('s', 'cat config/$name.yaml')(name='config')"),
+        ("", "ShellTask('s', 'cat $$folder/$$name.yaml')()"),
+        ("", "ShellTask('s', 'cat $$SETTINGS', inherit=['SETTINGS'])()"),
+        ("", "ShellTask('s', 'cd config && cat *')()"),
+        ("", "ShellTask('s', 'sh scripts/parts.sh')()"),
+        *(("", f"ShellTask('s', 'python scripts/{name}.py')()") for name in COMPUTING),
         ("", "NotebookTask('s', 'load.ipynb')()"),
         ("@task\ndef read():\n    return open('config/config.yaml').read()", "read()"),
         ("@task\ndef read(name):\n    return open(f'config/{name}.yaml').read()", "read('config')"),
@@ -67,8 +80,9 @@ def test_code_that_names_the_file_gets_a_warning(caplog, top, body):
     assert "override of width" in warning
 
 
-def test_an_argument_that_names_the_file_gets_a_warning(caplog):
-    submit("task(len)(other)", {"width": "5", "other": "config/config.yaml"})
+@pytest.mark.parametrize("text", ["config/config.yaml", "config"])
+def test_an_argument_that_names_the_file_gets_a_warning(caplog, text):
+    submit("task(len)(other)", {"width": "5", "other": text})
     assert "override of width" in caplog.text
 
 
