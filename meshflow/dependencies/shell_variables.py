@@ -113,5 +113,9 @@ def _names_in(text: str, *, is_shell: bool) -> tuple[frozenset[str], frozenset[s
     read = {"".join(groups) for groups in _LOOKUP.findall(text)}
     if is_shell:
         read.update(_EXPANSION.findall(text))
+    elif "BaseSettings" in text:
+        from meshflow.dependencies.settings_classes import variables_in  # Few scripts need it.
+
+        read |= variables_in(text)
     found = _ASSIGNMENT.findall(text) if read or is_shell else []
     return frozenset(read), frozenset("".join(groups) if is_shell else groups[-1] for groups in found)

@@ -33,3 +33,32 @@ def test_a_command_reads_the_variables_that_it_names(monkeypatch, tmp_path, comm
     task_notes.take()
     shell_variables.note_command([command], [str(path)], ())
     assert [note.detail for note in task_notes.take()] == ["LIMIT"] * is_read
+
+
+@pytest.mark.parametrize(
+    ("classes", "expected"),
+    [
+        ("class S(BaseSettings):\n limit: int = 1\n unset: int = 1", ["LIMIT"]),
+        ("class S(BaseSettings, env_prefix='my_'):\n gain: int\n limit: int", ["MY_GAIN"]),
+        ("class S(BaseSettings):\n gain: int\n model_config = SettingsConfigDict(env_prefix='MY_')", ["MY_GAIN"]),
+        ("P = 'my_'\nclass S(ps.BaseSettings):\n model_config = {'env_prefix': P}\n gain: int", ["MY_GAIN"]),
+        ("class S(BaseSettings):\n gain: int\n class Config:\n  env_prefix = 'my_'", ["MY_GAIN"]),
+        ("class B(BaseSettings, env_prefix='my_'): pass\nclass S(B):\n gain: int", ["MY_GAIN"]),
+        ("class S(BaseSettings, env_prefix='my_'):\n gain: int = Field(1, alias='limit')", ["LIMIT"]),
+        ("class S(BaseSettings):\n a: Annotated[int, Field(validation_alias=AliasChoices('b', 'LIMIT'))]", ["LIMIT"]),
+        ("class S(BaseSettings, case_sensitive=True):\n limit: int", []),
+        ("class S(BaseSettings):\n limit: ClassVar[int] = 1\nclass M(BaseModel):\n my_gain: int", []),
+        ("class M(BaseModel):\n gain: int\nclass S(BaseSettings, env_nested_delimiter='_'):\n my: M", ["MY_GAIN"]),
+        ("class S(BaseSettings", []),
+    ],
+)
+def test_a_script_reads_the_variables_of_its_settings_classes(monkeypatch, tmp_path, classes, expected):
+    monkeypatch.setattr(misfit, "node_name", "")
+    with monkeypatch.context() as shell:
+        shell.setenv("LIMIT", "5")
+        shell.setenv("MY_GAIN", "7")
+        monkeypatch.setattr(misfit, "profile", Profile(shell=submitter_shell.describe()).encoded())
+    (tmp_path / "a.py").write_text(classes)
+    task_notes.take()
+    shell_variables.note_command(["python a.py"], [str(tmp_path / "a.py")], ())
+    assert [note.detail for note in task_notes.take()] == expected
