@@ -15,7 +15,7 @@ from meshflow.packing.datasets import load_data
 from meshflow.packing.rows import Element
 from meshflow.packing.submission import pack_dag
 from meshflow.pickling.buffers import load
-from meshflow.protocol.dependencies import Dependency, Kind, Record
+from meshflow.protocol.dependencies import SETTING, Dependency, Kind, Record
 from meshflow.protocol.folders import BoundFolder, server_of
 from meshflow.protocol.requests import RemoveRun
 from meshflow.session.connection.inspection import ask_hosts, is_open
@@ -120,9 +120,11 @@ class Inspector:
     def other_versions(self, used: Sequence[tuple[str, Dependency]]) -> dict[Dependency, str]:
         """As `Versions.differences`, for what was used on each host. A task may run with the packages of this process,
         so nodes are asked only for others, and for programs."""
+        versions = Versions()
+        # A node may have adopted the settings of this shell, which it does not show when it is asked.
+        used = [(host, each) for host, each in used if each.detail != SETTING or versions.differences([each])]
         if self._client.connections.first._is_over_ssh:
             return self._ask_nodes(used, other_versions_here, _VERSIONS_WAIT_S)
-        versions = Versions()
         doubtful = [(host, each) for host, each in used if each.detail or versions.of([each.name]) != [each]]
         on_node = self._ask_nodes(doubtful, other_versions_here, _VERSIONS_WAIT_S)
         return on_node | versions.differences(each for each in on_node if not each.detail)

@@ -1,5 +1,5 @@
 """The versions of the packages and programs that a result was made with. If they differ from those that would run now,
-the result is kept, and its user is told.
+the result is kept, and its user is told. The same holds for the settings of `command_settings.py`.
 
 Nothing is imported or started to find a version, so it is the same before and after a task has run.
 """
@@ -16,7 +16,7 @@ from meshflow.dependencies import commands
 from meshflow.dependencies.paths import dependency_name
 from meshflow.hashes import blake2b
 from meshflow.interpreter.misfit import python_for_programs
-from meshflow.protocol.dependencies import DIGITS, PROGRAM, Dependency, Kind
+from meshflow.protocol.dependencies import DIGITS, PROGRAM, SETTING, Dependency, Kind
 from meshflow.protocol.environment import COMMANDS_FOLDER
 from meshflow.sources.distributions import version_of
 
@@ -78,6 +78,10 @@ def _state_in_process(name: str, detail: str, node_path: str) -> str:
 
 
 def _state(name: str, detail: str, node_path: str) -> str:
+    if detail == SETTING:
+        from meshflow.dependencies.command_settings import state_of  # Only commands need it.
+
+        return state_of(name)
     if not detail.startswith(PROGRAM):
         prefix = glob.escape(os.path.dirname(os.path.dirname(shutil.which(detail, path=node_path) or "")))
         return version_of(name, glob.glob(f"{prefix}/lib/python*/*-packages") if detail else sys.path)
@@ -91,6 +95,10 @@ def _state(name: str, detail: str, node_path: str) -> str:
 def _change(old: Dependency, state: str) -> str:
     if state == old.state:
         return ""
+    if old.detail == SETTING:
+        from meshflow.dependencies.command_settings import change_of  # Only commands need it.
+
+        return change_of(old.name, old.state, state)
     if not old.detail.startswith(PROGRAM):
         return f"{old.name} {old.state} (now {state})"
     (content, _, before), (new_content, _, now) = old.state.partition(" "), state.partition(" ")

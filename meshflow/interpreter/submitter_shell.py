@@ -115,8 +115,11 @@ def shared_variables(profile: bytes) -> tuple[str, ...]:
     """The names of the variables for the locale and the time zone that a command would get in the shell of this
     profile."""
     shell = profile_of(profile).shell
-    if shell is None:
-        return ()
+    return () if shell is None else variables_shared_by(shell)
+
+
+def variables_shared_by(shell: Shell) -> tuple[str, ...]:
+    """As `shared_variables`."""
     names = tuple(name.decode() for name in shell.locale if name != _CTYPE or not shell.is_coerced)
     return (*names, "TZ") if shell.zone else names
 
@@ -135,6 +138,14 @@ def missed_locales(shell: Shell, variables: Mapping[bytes, bytes]) -> list[str]:
         if name and wanted != _locale_in(variables, category)[1]:
             missed.add(name.decode())
     return sorted(missed)
+
+
+def locale_of(variables: Mapping[bytes, bytes]) -> str:
+    """The locale that these variables choose, in one spelling. Unequal categories are listed."""
+    found = {each.decode(): os.fsdecode(_locale_in(variables, each)[1]) for each in _DECISIVE_CATEGORIES}
+    if len({*found.values()}) == 1:
+        return found[_CTYPE.decode()]
+    return ",".join(f"{category}={text}" for category, text in found.items())
 
 
 def _locale_in(variables: Mapping[bytes, bytes], category: bytes) -> tuple[bytes, bytes]:

@@ -33,6 +33,8 @@ MEASURED = "measured"
 
 PROGRAM = "program in "
 """The `detail` of a program is this, and the folders in which it was looked for."""
+SETTING = "setting"
+"""The `detail` of the time zone or the locale of a command, which count as versions."""
 
 DIGITS = 24
 

@@ -13,16 +13,18 @@ from functools import lru_cache, partial
 from pathlib import Path
 from typing import Unpack
 
-from meshflow.dependencies import shell_settings, shell_variables
+from meshflow.dependencies import command_settings, shell_settings, shell_variables
 from meshflow.dependencies.environment import is_of_host
 from meshflow.dependencies.observer import observer
+from meshflow.dependencies.versions import Versions
 from meshflow.errors import WorkflowError
 from meshflow.fingerprints.reach import Reach
 from meshflow.interpreter import misfit
 from meshflow.interpreter.misfit import python_for_programs
 from meshflow.interpreter.process_environment import environment, pinned_variables
 from meshflow.interpreter.submitter_shell import LOCALE_VARIABLES, shared_variables
-from meshflow.protocol.profile import ACTIVATED
+from meshflow.protocol.dependencies import SETTING, Dependency
+from meshflow.protocol.profile import ACTIVATED, profile_of
 from meshflow.sources import importer
 from meshflow.system.host_resources import THREAD_VARIABLES
 from meshflow.system.process_group import Sink, StopSignal, running
@@ -129,12 +131,14 @@ class ShellTask(CommandStep):
         env = self._command_env()
         with observer.paused():
             cwd = None if (folder := staged or self._cwd) is None else os.fspath(folder)
+            settings = _settings_of(observer.versions, misfit.profile, *self._env)
+        observer.add(*settings)
         return nullcontext(partial(self._execute, cwd, env, stop))
 
     def _command_env(self) -> dict[str, str]:
         inherited = (*pinned_variables, *shared_variables(misfit.profile), *self._inherit)
         env = _variables_of_node(inherited, *environment().items()) | self._env
-        if (environments := self._used_environments) is not None:
+        if self._environments and (environments := self._used_environments) is not None:
             env |= environments.variables()
         return env if importer.active is None else env | importer.active.with_local_paths(env)
 
@@ -156,6 +160,13 @@ class ShellTask(CommandStep):
             ) from exc
         with group:
             return group.wait(stop)
+
+
+@lru_cache(maxsize=8)
+def _settings_of(versions: Versions, profile: bytes, *own: str) -> list[Dependency]:
+    """The time zone and the locale, unless the step's `own` variables or its script choose them."""
+    chosen = {*own, *map(os.fsdecode, profile_of(profile).variables)}
+    return versions.of(command_settings.inherited_settings(chosen), SETTING)
 
 
 @lru_cache(maxsize=8)

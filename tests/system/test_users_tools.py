@@ -274,6 +274,15 @@ def gain():
 """
 
 
+def test_a_run_names_the_variables_of_pydantic_settings_in_a_script(shell):
+    pytest.importorskip("pydantic_settings")
+    shell.variables |= {"MY_GAIN": "7", "MY_OTHER": "1"}
+    settings = "class Settings(BaseSettings, env_prefix='my_'):\n    gain: int = 1"
+    shell.write("gain.py", f"from pydantic_settings import BaseSettings\n{settings}\nprint(Settings().gain)")
+    shell.flow('ShellTask("step", "python gain.py > gain.txt", outputs=["gain.txt"])()')
+    assert f"{NOTE}: MY_GAIN (missing in inherit=);" in shell.submit()
+
+
 def test_a_run_names_the_variables_of_pydantic_settings(shell):
     pytest.importorskip("pydantic_settings")
     shell.variables |= {"MY_GAIN": "7", "MY_DETECTOR__BIAS": "2", "MY_OTHER": "1"}
@@ -283,3 +292,15 @@ def test_a_run_names_the_variables_of_pydantic_settings(shell):
         shell.variables["MY_GAIN"] = gain
         assert f"gain {gain}" in (text := shell.type("meshflow run flow.py"))
         assert NOTE not in text
+
+
+def test_a_kept_result_names_the_locale_that_the_node_had_adopted(shell):
+    kept = "kept results were made with"
+    shell.variables["LANG"] = "C.utf8"
+    own = 'ShellTask("own", "locale > b", outputs=["b"], cache=True, env={"LC_ALL": "C"})()'
+    shell.flow(f'ShellTask("step", "locale > a", outputs=["a"], cache=True)(); {own}')
+    assert kept not in shell.submit() + shell.submit() + shell.type("meshflow retry --again own")
+    shell.variables["LANG"] = "C"
+    assert kept in shell.submit()
+    shell.flow(own)
+    assert kept not in shell.submit()

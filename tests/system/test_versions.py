@@ -176,3 +176,17 @@ def test_cached_calls_of_another_package_are_named_and_made_again(
         upgrade(mesh, site)
         assert (results(), results(remake=True), results()) == (["1.0"] * 2, ["2.0"] * 2, ["2.0"] * 2)
     assert caplog.text.count(NOTE) == caplog.text.count("fitter 1.0 (now 2.0)") == 1
+
+
+@pytest.mark.parametrize(("name", "text", "named"), [("TZ", "XXX-5", "time zone"), ("LC_ALL", "C", "locale")])
+def test_results_of_another_time_zone_or_locale_are_named(mesh: RealMesh, name: str, text: str, named: str) -> None:
+    mesh.environment |= {"TZ": "UTC0", "LC_ALL": "C.UTF-8"}
+    add_samples(mesh, "a")
+    mesh.write("flow.py", STEPS.replace("peakcall $raw", f"echo $${name}"))
+    assert said(mesh, "run", "flow.py") == said(mesh, "run", "flow.py", "--dry-run") == []
+    mesh.environment[name] = text
+    for options in (["--dry-run"], []):
+        (line,) = said(mesh, "run", "flow.py", *options)
+        assert named in line
+    assert said(mesh, "run", "flow.py", "--remake") == said(mesh, "run", "flow.py") == []
+    assert (mesh.work / "out/a").read_text() == f"{text}\n"
