@@ -15,7 +15,6 @@ from meshflow.protocol.outcomes import Cause, Note, Outcome, Topic
 from meshflow.protocol.records import State, Value
 from meshflow.protocol.requests import GetBlob
 from meshflow.protocol.structs import Struct
-from meshflow.protocol.task_calls import WRITTEN_KINDS
 from meshflow.system.memory_file import MemoryFile
 
 REPEAT_ADVICE = "to run it again, retry with --rerun-at-most-once (in Python rerun_at_most_once=True)"
@@ -67,13 +66,12 @@ class Offer:
         )
 
     def warn_of_repetition(self, change: str) -> None:
-        """The task runs again for this change. Say so if it has written undeclared files, which it may add to."""
+        """The task runs again for this change. Only a step is known to have no other effects than its outputs."""
         end = None if self._earlier is None else self._earlier.end
         if end is None or end.state is not State.COMPLETED or self._attempt.task.has_files:
             return
-        if any(each.kind in WRITTEN_KINDS for each in dependencies.decode(end.dependencies).dependencies):
-            name = self._attempt.defined_as
-            task_notes.add(Note(Topic.REPEATED_WRITES, f"{name!r} ({change})", name))
+        name = self._attempt.defined_as
+        task_notes.add(Note(Topic.REPEATED_WRITES, f"{name!r} ({change})", name))
 
     def refusal(self) -> AttemptEnd | None:
         """The end of a task that must not run again. It aborts the run, because a caller could catch a failure."""

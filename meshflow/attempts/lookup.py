@@ -82,7 +82,7 @@ class Lookup:
             offer = Offer(attempt, job.called, self._client)
             self._is_requested |= offer.is_requested
             found = self._reuse(offer.candidate, data) or offer.refusal()
-            if found is None and self.misses[-1].reason is Reason.DEPENDENCY:
+            if found is None and self.misses[-1].reason in (Reason.KEY, Reason.DEPENDENCY):
                 offer.warn_of_repetition(self.misses[-1].text)
             return found
         if isinstance(job, InstanceJob) and job.is_reusing:

@@ -298,6 +298,22 @@ def test_a_callee_that_has_set_nothing_up_may_clean_up_for_its_caller(story, ret
     assert ("check their side effects" in story.warnings) == is_reported
 
 
+def test_a_retry_names_a_finished_call_that_it_repeats_after_an_edit(story):
+    story.start("""
+        def amount(): return 1
+
+        @task
+        def pay(): return amount()
+
+        @task
+        def root(folder, x):
+            assert pay().result() == 2
+    """)
+    story.finish()
+    assert story.retry("return 1", "return 2") is State.COMPLETED
+    assert "has repeated finished calls: 'pay' (its code has changed)" in story.warnings
+
+
 def test_a_retry_that_makes_no_new_call_says_so(story):
     story.start(CAUGHT.format(retries=1, body="assert not act(folder, 'poll').result()"))
     assert (story.finish(), story.effects) == (State.FAILED, "poll")

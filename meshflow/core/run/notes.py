@@ -47,7 +47,7 @@ WORDINGS = {
         "these may repeat calls and forget timeouts, so check the side effects, and upgrade the nodes",
     ),
     Topic.REPEATED_WRITES: Wording(
-        "the retry has repeated finished calls that write files: ", "if they must not repeat, give them at_most_once"
+        "the retry has repeated finished calls: ", "if their side effects must not repeat, give them at_most_once"
     ),
     Topic.OUT_OF_ORDER: Wording(
         "a retry has repeated calls after the calls that had followed their failures: ",
