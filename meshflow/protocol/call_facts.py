@@ -25,8 +25,6 @@ class CallFacts(Struct, tag=240):
     """The keys of the failed calls that the caller has seen since then."""
     own_cleanup: str = ""
     """The place at which the caller may clean up in its own code after a block around the call."""
-    is_guarded: bool = False
-    """Whether the call is in a `try` or `with` block."""
 
 
 class PastCall(Struct, tag=241):

@@ -279,23 +279,23 @@ def test_a_retry_repeats_a_called_workflow_that_has_cleaned_up(story):
 
 @pytest.mark.parametrize("retries", [0, 1])
 @pytest.mark.parametrize(
-    ("body", "is_reported"),
+    "body",
     [
-        ("try: WORK\n    finally: act(folder, 'close').result()", True),
-        ("try: WORK\n    except Declined: act(folder, 'close').result(); raise", True),
-        ("act(folder, 'lock').result()\n    try: WORK\n    finally: act(folder, 'unlock').result()", False),
-        ("with locked(folder): WORK", False),
+        "try: WORK\n    finally: act(folder, 'close').result()",
+        "act(folder, 'label').result()\n    try: WORK\n    except Declined: act(folder, 'refund').result(); raise",
+        "with locked(folder): WORK",
     ],
 )
-def test_a_callee_that_has_set_nothing_up_may_clean_up_for_its_caller(story, retries, body, is_reported):
-    body = body.replace("WORK", "act(folder, 'dark').result(); flaky(folder, 'expose').result()")
-    inner = f"\n@task\ndef inner(folder):\n    {body}\n"
-    story.start(inner + CAUGHT.format(retries=retries, body="act(folder, 'open').result(); inner(folder).result()"))
+@pytest.mark.parametrize(("before", "is_reported"), [("act(folder, 'open')", True), ("inner(folder, False)", False)])
+def test_a_callee_may_have_cleaned_up_for_its_caller(story, retries, body, before, is_reported):
+    body = body.replace("WORK", "act(folder, 'dark').result(); fails and flaky(folder, 'expose').result()")
+    inner = f"\n@task\ndef inner(folder, fails):\n    {body}\n"
+    story.start(inner + CAUGHT.format(retries=retries, body=f"{before}.result(); inner(folder, True).result()"))
     if not retries:
         story.finish()
         story.retry()
     assert story.finish() is State.COMPLETED
-    assert ("check their side effects" in story.warnings) == is_reported
+    assert ("after their own clean-up" in story.warnings) == is_reported
 
 
 def test_a_retry_names_a_finished_call_that_it_repeats_after_an_edit(story):

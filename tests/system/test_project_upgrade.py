@@ -1,4 +1,4 @@
-"""Beside a node of the release before, which knows no projects, work still runs, and uses of its folder are reported."""
+"""Beside a node of the release before, which knows no projects, work runs, and uses of its folder are reported."""
 
 import json
 

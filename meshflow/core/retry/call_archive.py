@@ -13,7 +13,7 @@ from meshflow.core.retry.history import History
 from meshflow.core.retry.undone_calls import RELEASED, MadeCall, UndoneCalls
 from meshflow.core.retry.updated_files import expect_last_updates
 from meshflow.core.run.call_paths import call_path, instance_paths, split_root
-from meshflow.core.run.caught_failures import CallSummary, caught_failures, has_undone, undoes_outer_calls
+from meshflow.core.run.caught_failures import CallSummary, caught_failures, has_cleanup, has_undone
 from meshflow.core.run.task_table import AttemptRow, attempt_rows
 from meshflow.ids import NO_NODE, RunId
 from meshflow.protocol.earlier_calls import EarlierCall, EarlierCalls, EarlierTask
@@ -62,7 +62,7 @@ class CallArchive:
         self._failures: dict[int, AttemptRow] = {}
         self._with_instruments: dict[int, None] = {}
         self._undoing: dict[int, None] = {}
-        """The failed callers that have cleaned up for calls of the callers above them."""
+        """The failed callers that have cleaned up, maybe for calls of the callers above them."""
         self._turn = 0
         self._waits: dict[int, ValueWait] = {}
         self._renewed: dict[str, None] = {}
@@ -204,10 +204,11 @@ class CallArchive:
             is_wait = self._logged[tasks[0]].is_wait
             has_effects = has_completed and not is_wait
             undoes_earlier = any(task in self._undoing for task in tasks)
+            name = self.calls[self.paths[caller]][entry.site].name
             summaries.append(
-                CallSummary(entry.key, entry.facts, not has_completed, has_effects, is_wait, undoes_earlier)
+                CallSummary(entry.key, name, entry.facts, not has_completed, has_effects, is_wait, undoes_earlier)
             )
-        if self._table.tasks[caller].state is not State.COMPLETED and undoes_outer_calls(summaries):
+        if self._table.tasks[caller].state is not State.COMPLETED and has_cleanup(summaries):
             self._undoing[caller] = None
         if all(each.facts for each in summaries) and not has_undone(summaries, self._table.tasks[caller].outcome):
             self._note_fallbacks(caller)

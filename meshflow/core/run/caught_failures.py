@@ -2,7 +2,7 @@
 
 A failure is *overtaken* if the caller has seen it, and has then made a call that has completed. Repeating it would
 change the order of effects: the card that was declined would be charged after the other one. A failed caller that has
-cleaned up for the calls before it is overtaken too.
+cleaned up is overtaken too, because it may have undone the calls before it.
 """
 
 from collections.abc import Iterable, Sequence
@@ -16,13 +16,15 @@ class CallSummary(NamedTuple):
     """One call of a caller."""
 
     key: str
+    name: str
+    """The local name of its result."""
     facts: CallFacts | None
     has_failed: bool
     has_completed: bool
     """False for waits, which have no effects."""
     is_wait: bool
     undoes_earlier: bool
-    """Whether it has failed, and `undoes_outer_calls` is true of its own calls."""
+    """Whether it has failed, and `has_cleanup` is true of its own calls."""
 
 
 class CaughtFailures(NamedTuple):
@@ -33,14 +35,9 @@ class CaughtFailures(NamedTuple):
     """Those of them that the caller gets again. The others run again, and the run warns if they complete."""
 
 
-def undoes_outer_calls(calls: Iterable[CallSummary]) -> bool:
-    """Whether a caller with these calls has cleaned up without having set anything up before its `try` block."""
-    for call in calls:
-        if call.undoes_earlier or (call.facts is not None and call.facts.may_undo):
-            return True
-        if call.has_completed and not (call.facts is not None and call.facts.is_guarded):
-            break
-    return False
+def has_cleanup(calls: Iterable[CallSummary]) -> bool:
+    """Whether a caller with these calls, or a failed one below it, has cleaned up."""
+    return any(call.undoes_earlier or (call.facts is not None and call.facts.may_undo) for call in calls)
 
 
 def caught_failures(calls: Sequence[CallSummary], outcome: Outcome) -> CaughtFailures:
@@ -50,8 +47,7 @@ def caught_failures(calls: Sequence[CallSummary], outcome: Outcome) -> CaughtFai
     seen = [key for call in calls[: last + 1] if call.facts for key in call.facts.seen_failures]
     overtaken = {key: None for key in seen if key in failed}
     has_other_cause = outcome.cause is not Cause.RAISED or (bool(outcome.task) and len(failed) > len(overtaken))
-    first = next((index for index, call in enumerate(calls) if call.has_completed), len(calls))
-    undoing = {call.key: None for call in calls[first:] if call.undoes_earlier}
+    undoing = _undoing(calls)
     if has_other_cause:
         return CaughtFailures(overtaken | undoing, overtaken)
     # The caller may have raised because of any of them, unless it has repeated the call with success.
@@ -71,3 +67,15 @@ def has_undone(calls: Sequence[CallSummary], outcome: Outcome) -> bool:
 
 def _content(key: str) -> str:
     return key.partition(".")[0]
+
+
+def _undoing(calls: Iterable[CallSummary]) -> dict[str, None]:
+    """The failed calls that may have cleaned up for earlier ones. The rounds of a loop over one task stand alone."""
+    found: dict[str, None] = {}
+    completed: dict[str, None] = {}
+    for call in calls:
+        if call.undoes_earlier and any(name != call.name for name in completed):
+            found[call.key] = None
+        if call.has_completed:
+            completed[call.name] = None
+    return found

@@ -50,8 +50,8 @@ WORDINGS = {
         "the retry has repeated finished calls: ", "if their side effects must not repeat, give them at_most_once"
     ),
     Topic.OUT_OF_ORDER: Wording(
-        "a retry has repeated calls after the calls that had followed their failures: ",
-        "check their side effects; to repeat all calls in order, clean up in a `finally` of their caller",
+        "a retry has repeated calls after their own clean-up, or after the calls that had followed their failures: ",
+        "check the kept calls and side effects; to repeat all calls in order, clean up in a `finally` of their caller",
     ),
     Topic.IGNORED_VALUE: Wording(
         "a task has cancelled or left a wait whose value had arrived: ", "the sender may think that it was used"

@@ -18,7 +18,7 @@ from functools import lru_cache
 from typing import assert_never
 
 from meshflow.core.run.call_paths import call_path
-from meshflow.core.run.caught_failures import CallSummary, caught_failures, has_undone, undoes_outer_calls
+from meshflow.core.run.caught_failures import CallSummary, caught_failures, has_cleanup, has_undone
 from meshflow.core.run.needs import RunNeeds, with_lender
 from meshflow.protocol import wire
 from meshflow.protocol.call_facts import CallFacts, ResourceHold
@@ -386,7 +386,7 @@ class TaskCalls:
             self.failures[end.task] = end
             call.has_failure |= end.state is not State.STOPPED or not end.attempt
             if end.task in self.callers:
-                call.undoes_earlier |= undoes_outer_calls(map(self._summary, self.callers[end.task].made))
+                call.undoes_earlier |= has_cleanup(map(self._summary, self.callers[end.task].made))
         call.open_count -= 1
         caller = self.callers[call.caller]
         if not call.open_count and caller.open.get(call.key) is call:
@@ -437,7 +437,8 @@ class TaskCalls:
     def _summary(self, call: Call) -> CallSummary:
         is_wait = bool(self.specs[call.result].wait_name)
         has_completed = bool(call.ended_turn) and not call.has_failure and not is_wait
-        return CallSummary(call.key, call.facts, call.has_failure, has_completed, is_wait, call.undoes_earlier)
+        name = call.local_names[self.specs[call.result].name]
+        return CallSummary(call.key, name, call.facts, call.has_failure, has_completed, is_wait, call.undoes_earlier)
 
     def _void(self, task: int) -> None:
         caller = self.callers[task]

@@ -7,7 +7,6 @@ from inspect import CO_COROUTINE
 from types import CodeType, FrameType
 from typing import NamedTuple
 
-from meshflow.interpreter.loaded_modules import is_installed
 from meshflow.processes.runner.control_flow import ControlFlow
 
 _RUNTIME = (
@@ -70,11 +69,6 @@ class Checkpoint(NamedTuple):
     def blocks(self) -> list[Block]:
         """Those around it."""
         return [Block(code, handler) for code, offset in self.stack for handler in _place(code, offset).blocks]
-
-    @property
-    def is_guarded(self) -> bool:
-        """Whether it is in a `try` or `with` block of the user's code."""
-        return any(_place(*each).is_guarded and not is_installed(each.code.co_filename) for each in self.stack)
 
     @classmethod
     def here(cls, *, failed: str = "", is_raised: bool = False) -> "Checkpoint":
@@ -159,7 +153,6 @@ class _Place(NamedTuple):
     """Whether the function does not catch that exception."""
     passes_errors_on: bool
     """Whether the function does not catch an exception of the call."""
-    is_guarded: bool
     blocks: tuple[int, ...]
     is_returned: bool
     ends_return: bool
@@ -191,7 +184,6 @@ def _place(code: CodeType, offset: int) -> _Place:
         always_fails=flow.always_raises(0, is_uncaught=False),
         fails_function=flow.always_raises(index, is_uncaught=True),
         passes_errors_on=handler is None or flow.always_raises(handler, is_uncaught=True),
-        is_guarded=any(flow.steps[each].opname == "PUSH_EXC_INFO" for each in flow.with_handlers(index)),
         blocks=flow.blocks(index),
         is_returned=flow.is_returned(index),
         ends_return=flow.ends_return(index),

@@ -265,8 +265,6 @@ class TaskCaller:
 
     def _pack(self, call: WiredCall, identity: Identity, fingerprints: Fingerprints, role: Role) -> StartCall:
         facts = self._describer.facts(call, role, self._now())
-        if role.has_handlers and self._checkpoint.is_guarded:
-            facts = replace(facts, is_guarded=True)
         if role.has_handlers and self._with_effects and not call.is_wait and (blocks := self._checkpoint.blocks):
             facts = replace(facts, own_cleanup=self._own_cleanups.place_in_blocks(blocks))
         return self._requests.request(call, identity, fingerprints, facts)
