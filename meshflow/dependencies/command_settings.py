@@ -8,6 +8,7 @@ from collections.abc import Collection
 
 from meshflow.dependencies.environment import variable_state
 from meshflow.interpreter import submitter_shell
+from meshflow.interpreter.process_environment import environment
 
 ZONE = "the time zone"
 LOCALE = "the locale"
@@ -29,7 +30,7 @@ def state_of(setting: str) -> str:
     names = ("LANG", *(() if shell is None else submitter_shell.variables_shared_by(shell)))
     if setting == ZONE:
         return (variable_state(_TZ) if _TZ in names else "") or _OF_HOST
-    return submitter_shell.locale_of({key: text for key in map(os.fsencode, names) if (text := os.environb.get(key))})
+    return submitter_shell.locale_of({key: text for key in map(os.fsencode, names) if (text := environment().get(key))})
 
 
 def change_of(setting: str, before: str, now: str) -> str:

@@ -4,7 +4,7 @@ import os
 import re
 
 from meshflow.hashes import blake2b
-from meshflow.interpreter.process_environment import OF_HOST
+from meshflow.interpreter.process_environment import OF_HOST, environment
 from meshflow.protocol.dependencies import ABSENT, DIGITS, Dependency, Kind
 
 is_of_host = re.compile(
@@ -16,7 +16,7 @@ is_of_host = re.compile(
 
 def variable_state(name: str) -> str:
     """A digest of its current value; `ABSENT` if it is not set."""
-    value = os.environb.get(os.fsencode(name))
+    value = environment().get(os.fsencode(name))
     return ABSENT if value is None else blake2b(value, digest_size=DIGITS // 2).hexdigest()
 
 

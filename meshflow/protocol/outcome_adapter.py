@@ -58,7 +58,7 @@ _NOTE_STARTS = {
     Topic.FOLDER: "note: tasks have used relative paths in ",
     Topic.PROJECT_FILES: "note: tasks have run only on hosts that see the project folder, because they use its files: ",
     Topic.PROJECT_COPY: "note: hosts have another folder at the project's path: ",
-    Topic.CHANGED_COPY: "note: discarded attempts have changed files on other hosts: ",
+    Topic.CHANGED_COPY: "note: files on other hosts have changed during discarded attempts: ",
     Topic.MISSED_FILE: "note: steps have not got files that the project has: ",
     Topic.SHELL_VARIABLE: "note: tasks have read variables that only the submitter's shell has: ",
     Topic.SHELL_SETTING: "note: tasks have run with other settings than the submitter's shell: ",

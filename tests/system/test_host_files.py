@@ -11,7 +11,7 @@ from tests.system.test_project_folder import HAS_COPY, MOVED, mesh, project  # n
 
 pytestmark = pytest.mark.system
 
-CHANGED = "discarded attempts have changed files on other hosts: other"
+CHANGED = "files on other hosts have changed during discarded attempts: other"
 
 ONE_TASK = """
     TOP = str(HERE)

@@ -122,8 +122,8 @@ WORDINGS = {
         "work avoids such a host if anything uses that folder, or if it cannot be watched; remove or rename a copy",
     ),
     Topic.CHANGED_COPY: Wording(
-        "discarded attempts have changed files on other hosts: ",
-        "the work was repeated in your folder, so remove or restore these files",
+        "files on other hosts have changed during discarded attempts: ",
+        "the work was repeated in your folder; check whether the task or another program has written them",
     ),
     Topic.MISSED_FILE: Wording("steps have not got files that the project has: ", "declare them in inputs="),
     Topic.SHELL_VARIABLE: Wording(
