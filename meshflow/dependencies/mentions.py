@@ -18,6 +18,9 @@ from meshflow.system.shell_syntax import HOLE, Argument, ShellText, expand, outl
 EVERYTHING = "*"
 """The pattern for a listing of the working directory."""
 
+Words = tuple[str, ...]
+"""A program and its arguments."""
+
 _PLAIN_PROGRAMS = frozenset(
     (
         *(*SHELLS, *_NON_READING, "", ".", ":", "[", "source", "test", "true", "false", "set", "export", "exit", "fi"),
@@ -70,6 +73,10 @@ class Mentions:
     """The scripts that must exist before a command starts."""
     inline_python: set[str] = field(default_factory=set)
     """Code in commands, for `python_mentions.py`."""
+    calls: set[Words] = field(default_factory=set)
+    """The programs that it starts."""
+    started_elsewhere: set[str] = field(default_factory=set)
+    """The programs that Python code may start in another folder."""
 
     def update(self, other: "Mentions") -> None:
         """Add those of a script that the code uses."""
@@ -83,6 +90,8 @@ class Mentions:
         self.words |= other.words
         self.subcommands |= other.subcommands
         self.inline_python |= other.inline_python
+        self.calls |= other.calls
+        self.started_elsewhere |= other.started_elsewhere
         self.uses_tools |= other.uses_tools
 
     def add_path(self, text: str) -> None:
@@ -192,6 +201,7 @@ class CommandMentions:
                 self._add_written(word)
         if name in _NON_READING:
             return
+        self.found.calls.add((program, *rest))
         if (name == "ls" and not operands) or "." in operands:
             self.found.add_listing(self._folders[-1])
         for word in _outputs(name, rest):

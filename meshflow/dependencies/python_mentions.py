@@ -13,7 +13,7 @@ from tokenize import TokenError
 from types import CodeType, FunctionType
 
 from meshflow.dependencies.literals import _reachable, packages_in
-from meshflow.dependencies.mentions import CommandMentions, Mentions
+from meshflow.dependencies.mentions import CommandMentions, Mentions, Words
 from meshflow.dependencies.scripts import UNKNOWN
 from meshflow.interpreter import outline, user_code
 from meshflow.interpreter.loaded_modules import is_installed
@@ -23,6 +23,8 @@ _UNCHANGED = ("str", "resolve", "absolute", "abspath", "realpath", "normpath", "
 _RENAMING = ("with_name", "with_suffix", "replace")
 _LISTING = ("listdir", "scandir", "walk", "iterdir")
 _STARTING = ("system", "popen", "run", "call", "check_call", "check_output", "getoutput", "Popen")
+_CHANGE_FOLDER = "chdir"
+_START_FOLDER = "cwd"
 _WRITING = ("write_text", "write_bytes", "to_csv", "savefig")
 _LARGE_TABLE = 100
 """A smaller dictionary is taken for settings."""
@@ -89,6 +91,10 @@ class _PythonReader(ast.NodeVisitor):
         self._own_modules = own_modules
         self._searches_any_folder = False
         """Whether it searches a folder that only the run knows, which may be any of its names."""
+        self._lists: set[Words] = set()
+        self._starts_any_list = False
+        """Whether it starts a command that only the run knows, which may be any of its lists."""
+        self._changes_folder = False
 
     def read(self, body: Iterable[ast.stmt]) -> Mentions:
         try:
@@ -98,6 +104,11 @@ class _PythonReader(ast.NodeVisitor):
             self._found.uses_tools = True
         if self._searches_any_folder:
             self._found.guesses.update(f"{name}/" for name in self._found.names)
+        if self._starts_any_list:
+            self._found.calls |= self._lists
+        if self._changes_folder:
+            programs = [word for call in self._found.calls for word in call]
+            self._found.started_elsewhere.update(map(posixpath.basename, (*programs, *self._found.names)))
         return self._found
 
     def visit(self, node: ast.AST) -> None:
@@ -112,6 +123,8 @@ class _PythonReader(ast.NodeVisitor):
                 self.visit(node.value)
                 self._values[name] = self._value(node.value)
                 return
+            case ast.List(elts=[_, _, *_] as words):
+                self._lists.add(tuple(map(self._value, words)))
             case ast.Call():
                 if self._add_call(node):
                     return
@@ -139,6 +152,7 @@ class _PythonReader(ast.NodeVisitor):
         name = _name_of(call)
         first = self._value(call.args[0]) if call.args else ""
         owner = self._value(call.func.value) if isinstance(call.func, ast.Attribute) else UNKNOWN
+        self._changes_folder |= name == _CHANGE_FOLDER or any(each.arg == _START_FOLDER for each in call.keywords)
         if name in ("glob", "iglob", "rglob") and first:
             is_module = not isinstance(call.func, ast.Attribute) or ast.unparse(call.func.value) == "glob"
             roots = [self._value(each.value) for each in call.keywords if each.arg == "root_dir"]
@@ -155,6 +169,7 @@ class _PythonReader(ast.NodeVisitor):
             command = first if words is None else [*map(self._value, words)]
             if command != UNKNOWN or name not in ("run", "call") or "subprocess" in ast.unparse(call.func):
                 self._found.update(CommandMentions().read([command]))
+                self._starts_any_list |= words is None and UNKNOWN in first
         elif name in _WRITING:
             self._found.written.add(posixpath.normpath(owner if name.startswith("write") else first))
         elif name == "open" and call.args[1:] and self._value(call.args[1]).startswith("w"):

@@ -205,7 +205,7 @@ class InputSelector:
         if step.kinds[0] in _KINDS_IN_IMAGES:
             return
         env = step._env if step._job_role == "command" else None
-        found = self._environments.select(top, use.mentions, declared, env)
+        found = self._environments.select(step.name, top, use.mentions, declared, env)
         if found is not None:
             step._environments = tuple(found)
 

@@ -1,25 +1,28 @@
 """Lets an attempt at a step with files use the environments in the project, such as `.venv`.
 
-An environment cannot be copied, because its programs and packages have absolute paths. So the working folder gets a
-link to it, and uv is pointed at the project itself.
+An environment cannot be copied, because its programs and packages have absolute paths. So the working folder gets
+scripts that start its programs (`environment_programs.py`), and uv is pointed at the project itself.
 
 Invariants:
 1. Only a host that sees the project uses them. The copy of another host may be outdated.
-2. The links are gone before the outputs are collected.
+2. The scripts are gone before the outputs are collected.
 3. The step depends on the packages of the project that are installed there as editable, which it reads in place.
+4. After the step, the environment imports nothing from the working folder.
 """
 
 import glob
 import os
 import re
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
 from meshflow.dependencies import states
 from meshflow.dependencies.named_files import read_text
 from meshflow.dependencies.observer import observer
+from meshflow.errors import UsageError
+from meshflow.tasks.environment_programs import wrapped
 from meshflow.volumes import run_folders
 from meshflow.volumes.errors import MissingFile
 
@@ -27,6 +30,8 @@ UV_PROJECT = "UV_PROJECT"
 
 _ABSOLUTE_PATH = re.compile(r"""^(/.*)|["'](/[^"'\n]*)["']""", re.MULTILINE)
 """A line of a `.pth` file, or a string in the code of an editable installation."""
+_IMPORT_FILES = ("*.pth", "_*editable*.py")
+_INSTALLATION_FILES = (*_IMPORT_FILES, "*.egg-link", "*.dist-info/direct_url.json")
 
 
 class ProjectEnvironments(NamedTuple):
@@ -50,11 +55,12 @@ class ProjectEnvironments(NamedTuple):
         return {UV_PROJECT: self.project} if self.of_uv and self._are_here() else {}
 
     @contextmanager
-    def linked(self, task: str, folder: Path) -> Iterator[None]:
-        """Within the block, the working folder of a task has the named environments.
+    def provided(self, task: str, folder: Path) -> Iterator[None]:
+        """Within the block, the working folder of a task has the programs of the named environments.
 
         Raises:
             MissingFile: this host does not have them.
+            UsageError: the step has installed its working folder into one.
         """
         are_here = self._are_here()
         if self.named and not are_here:
@@ -65,18 +71,32 @@ class ProjectEnvironments(NamedTuple):
             )
         for key in self.keys if are_here else ():
             self._record(key)
-        with observer.paused():
-            links = {folder / key: f"{self.project}/{key}" for key in self.named if not (folder / key).exists()}
-            for link, target in links.items():
-                link.parent.mkdir(parents=True, exist_ok=True)
-                link.symlink_to(target)
+        stack = ExitStack()
         try:
+            with observer.paused():
+                for key in self.named:
+                    stack.enter_context(wrapped(f"{self.project}/{key}", folder, key))
             yield
         finally:
             with observer.paused():
-                for link in links:
-                    with suppress(OSError):  # The step may have removed or replaced it.
-                        link.unlink()
+                stack.close()
+                repaired = [key for key in self.keys if are_here and self._repair(key, folder)]
+        if repaired:
+            raise UsageError(
+                f"task {task!r} has installed its temporary folder into the project's environment {repaired[0]}, which "
+                "now points to the project instead; install the packages before the run, not in a step with files"
+            )
+
+    def _repair(self, key: str, folder: Path) -> bool:
+        """Point editable installations of the working folder at the project. Returns whether there were any."""
+        spellings = "|".join(re.escape(each) for each in (str(folder), os.path.realpath(folder)))
+        in_folder = re.compile(rf"(?:{spellings})(?![\w.-])")
+        texts = {path: read_text(path) for path in _site_files(f"{self.project}/{key}", _INSTALLATION_FILES)}
+        broken = {path: text for path, text in texts.items() if in_folder.search(text)}
+        for path, text in broken.items():
+            os.unlink(path)  # uv links such files to its cache.
+            Path(path).write_bytes(os.fsencode(in_folder.sub(lambda _: self.project, text)))
+        return bool(broken)
 
     def _are_here(self) -> bool:
         with observer.paused():
@@ -94,8 +114,7 @@ class ProjectEnvironments(NamedTuple):
 
     def _editable_paths(self, prefix: str) -> list[str]:
         """The paths in the project from which an environment imports."""
-        site = f"{glob.escape(prefix)}/lib/python*/site-packages"
-        texts = [read_text(path) for name in ("*.pth", "_*editable*.py") for path in glob.glob(f"{site}/{name}")]
+        texts = [*map(read_text, _site_files(prefix, _IMPORT_FILES))]
         paths = {os.path.realpath(line or quoted) for text in texts for line, quoted in _ABSOLUTE_PATH.findall(text)}
         inside = [path for path in paths if f"{path}/".startswith(f"{os.path.realpath(self.project)}/")]
         return sorted(path for path in inside if not path.startswith(f"{os.path.realpath(prefix)}/"))
@@ -111,3 +130,8 @@ class ProjectEnvironments(NamedTuple):
             modules = [f"{root}/{name}.py" for name in self.modules]
         below = [entry.path for folder in folders for entry in states.walk(folder) if ".egg-info/" not in entry.path]
         return [*filter(os.path.isfile, (*modules, *below))]
+
+
+def _site_files(prefix: str, patterns: tuple[str, ...]) -> list[str]:
+    site = f"{glob.escape(prefix)}/lib/python*/site-packages"
+    return [path for pattern in patterns for path in glob.glob(f"{site}/{pattern}")]

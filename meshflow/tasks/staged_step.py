@@ -305,7 +305,7 @@ class StagedStep(CallableStep):
         environments = self._used_environments
         with (
             staging.folder(files.inputs, files.outputs, report, scripts) as folder,
-            nullcontext() if environments is None else environments.linked(self.name, folder),
+            nullcontext() if environments is None else environments.provided(self.name, folder),
         ):
             if files.log is None or self._volume is None:
                 yield folder, None

@@ -317,7 +317,7 @@ class Staging:
             from meshflow.dependencies.scripts import missing_script_hint  # Only failures need it.
 
             return missing_script_hint(str(failure), folder)
-        for top in {key.partition("/")[0] for key in found if "/" in key}:
+        for top in {key.partition("/")[0] for key in found if "/bin/" in key}:
             if self.storage.exists(f"{top}/pyvenv.cfg"):
                 return (
                     f"the step has not got the environment {top}; name a program there directly, as in {top}/bin/python"

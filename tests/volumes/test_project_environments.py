@@ -11,9 +11,12 @@ import pytest
 
 import meshflow
 from meshflow.client.client import Client
+from meshflow.errors import UsageError
+from meshflow.protocol.records import State
+from tests.patience import PATIENCE_S
 from tests.volumes.pipelines import ran
 from tests.volumes.test_implicit_inputs import notes, outputs, run, step
-from tests.volumes.test_project_scripts import completed, write
+from tests.volumes.test_project_scripts import completed, packed, write
 
 pytestmark = pytest.mark.system
 
@@ -22,6 +25,9 @@ UV = shutil.which("uv", path=os.path.dirname(sys.executable))
 COMMANDS = {
     "python": ".venv/bin/python scripts/count.py",
     "tool": "./.venv/bin/tool",
+    "interpreted": ".venv/bin/python .venv/bin/tool",
+    "prefix": ".venv/bin/python -c 'import sys; print(sys.prefix)'",
+    "library": f"cat .venv/{SITE}/fitter.py; .venv/bin/tool",
     "computed": "for name in tool; do .venv/bin/$name; done",
     "activated": ". .venv/bin/activate; python scripts/count.py",
     "script": "sh scripts/outer.sh",
@@ -104,3 +110,86 @@ def test_a_step_that_makes_an_environment_leaves_that_of_the_project_alone(clien
     command = "$python -m venv --without-pip --clear .venv && .venv/bin/python -c 'print(1)'"
     completed(run(client, top, step("own", command, "scratch=['.venv/']")))
     assert (top / ".venv/bin/tool").exists()
+
+
+def files_of(folder: Path) -> dict[Path, bytes]:
+    return {path: path.read_bytes() for path in folder.rglob("*") if path.is_file() and not path.is_symlink()}
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "mkdir tmp1; rm -rf */ .venv/",
+        "rm -rf .venv/*/",
+        "echo broken > .venv/bin/tool; echo broken > .venv/bin/activate",
+        "$python -mvenv --without-pip --clear .venv",
+        "rm -rf .venv; ln -s {top}/.venv .venv",
+    ],
+)
+def test_no_path_of_the_working_folder_leads_into_the_environment(client: Client, top: Path, command: str) -> None:
+    before = files_of(top / ".venv")
+    text = f".venv/bin/python -c 'print(1)' > out.txt; {command.format(top=top)}"
+    completed(run(client, top, f"ShellTask('s', {text!r}, outputs=['out.txt'], scratch=['*'])()"))
+    assert files_of(top / ".venv") == before
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        ".venv/bin/pip install -e .",
+        ".venv/bin/python -m pip -q install -e .",
+        ". .venv/bin/activate; pip uninstall -y mylab",
+        "uv pip install -e . && .venv/bin/tool",
+        "uv pip install -e . && uv run tool",
+        "uv run pip install -e .",
+        "source .venv/bin/activate && uv sync",
+        ".venv/bin/python -m uv run tool",
+        ".venv/bin/python setup.py develop",
+    ],
+)
+def test_a_step_that_installs_into_the_environment_is_refused(top: Path, command: str) -> None:
+    with pytest.raises(UsageError, match="installs into the project's environment"):
+        packed(top, step("s", command))
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        ".venv/bin/pip list",
+        ".venv/bin/pip install --target libs .",
+        "python3 -mvenv .venv && .venv/bin/pip install -e .",
+        "uv venv && uv pip install -e . && .venv/bin/tool",
+        "uv sync && .venv/bin/tool",
+    ],
+)
+def test_a_step_that_installs_elsewhere_is_accepted(top: Path, command: str) -> None:
+    packed(top, step("s", command))
+
+
+def test_an_unforeseen_installation_fails_the_step_and_is_repaired(client: Client, top: Path) -> None:
+    install = "import os, site\nopen(site.getsitepackages()[0] + '/mylab.pth', 'w').write(os.getcwd() + '/src')"
+    write(top, {"scripts/hidden.py": install})
+    failed = run(client, top, step("s", ".venv/bin/python scripts/hidden.py"))
+    state = failed.wait(PATIENCE_S)
+    assert subprocess.check_output(COMMANDS["python"], shell=True, cwd=top) == b"7\n"
+    assert state is State.FAILED
+
+
+@pytest.mark.parametrize(
+    ("command", "script", "is_set"),
+    [
+        ("uv sync; uv run scripts/start.py --band uv", "import os\nos.chdir('.')", True),
+        ("uv version --bump major; uv run tool", "", False),
+        ("uv add numpy; uv run tool", "", False),
+        ("uv build; .venv/bin/tool", "", False),
+        ("uv run scripts/start.py", "import subprocess\nsubprocess.run(['uv', 'run', 'x'], cwd='/other')", False),
+        ("uv run scripts/start.py", "import os\nos.chdir('/other')\nos.system('uv run x')", False),
+        ("uv run scripts/start.py", "import subprocess\nwords = ['uv', 'add', 'x']\nsubprocess.run(words)", False),
+    ],
+)
+def test_uv_gets_the_project_only_to_run_in_it(
+    client: Client, top: Path, command: str, script: str, is_set: bool
+) -> None:
+    write(top, {"scripts/start.py": script})
+    completed(run(client, top, step("s", f"if false; then {command}; fi; printenv UV_PROJECT || true")))
+    assert bool(outputs(top)["s"]) is is_set
