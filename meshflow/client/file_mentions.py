@@ -12,7 +12,9 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import PurePath
 
+from meshflow.client.unread_suffixes import unread_suffixes
 from meshflow.dependencies.named_files import WORD, read_text
+from meshflow.dependencies.python_mentions import _STARTING
 from meshflow.dependencies.scripts import ScriptReader
 from meshflow.interpreter import outline
 from meshflow.packing.submission import Submission
@@ -22,13 +24,20 @@ _PLACEHOLDER = re.compile(r"\$+\{?\w+\}?|\{\w*\}|%(?:\(\w+\))?s")
 _UNKNOWN_START = re.compile(r".*\*\*/|(?:[~.]*/)*")
 _COMMENT = re.compile(r"^[ \t]*#.*", re.MULTILINE)
 _NAME = re.compile(r"\w+")
-_YAML_PARSER = re.compile(r"(?i)\b(?:import yaml|from yaml|yaml(?:\.\w*load|::)|ruamel|omegaconf|read_yaml|yq\b)")
+_YAML_PARSER = re.compile(r"(?i)\b(?:import yaml|from yaml|yaml(?:\.\w*load|::)|ruamel|omegaconf|read_yaml)")
 _PARSERS = {
     ".yaml": _YAML_PARSER,
     ".yml": _YAML_PARSER,
     ".toml": re.compile(r"(?i)\b(?:toml(?:lib|i|kit)|toml\.(?:load|parse)|parseTOML)"),
-    ".json": re.compile(r"\b(?:json\.load|read_json|fromJSON|JSON\.parse|jq\b)"),
+    ".json": re.compile(r"\b(?:json\.load\b|read_json|fromJSON|JSON\.parse)"),
 }
+_COMMAND = (
+    r"""(?m)(?:^|[|;&({{`"'!]|\b(?:if|then|else|do|exec|time|xargs|while|run)\b)[ \t]*(?:[\w./-]*/)?"""
+    r"""{}[ \t]+(?:--?\w|[\w.'"$*\\]|<(?!-))"""
+)
+"""A program where a command starts, with an argument. A variable of the same name has an operator there."""
+_YQ = re.compile(_COMMAND.format("yq"))
+_TOOLS = {".yaml": _YQ, ".yml": _YQ, ".json": re.compile(_COMMAND.format("jq"))}
 
 
 def code_naming(submission: Submission, file: str) -> list[str]:
@@ -39,10 +48,13 @@ def code_naming(submission: Submission, file: str) -> list[str]:
 
 def _may_read(path: str, file: str, variables: set[str]) -> bool:
     code = _cells_of(path) if path.endswith(".ipynb") else read_text(path)
-    parser = _PARSERS.get(PurePath(file).suffix.lower())
+    suffix = PurePath(file).suffix.lower()
+    parser = _PARSERS.get(suffix)
     if parser is not None and parser.search(_COMMENT.sub("", code)):
         return True
     texts = [*_texts_of(path, code)]
+    if suffix in _TOOLS and any(map(_TOOLS[suffix].search, texts)):
+        return True
     return names_file(texts, file) or any(not variables.isdisjoint(_NAME.findall(text)) for text in texts)
 
 
@@ -87,6 +99,7 @@ def _cells_of(path: str) -> str:
 
 
 def _strings_in(tree: ast.AST) -> Iterator[str]:
+    unread = unread_suffixes(tree)
     nodes = [tree]
     for node in nodes:
         match node:
@@ -94,6 +107,14 @@ def _strings_in(tree: ast.AST) -> Iterator[str]:
                 pass
             case ast.Call(func=ast.Name(id="read_params") | ast.Attribute(attr="read_params")):  # For a submission.
                 pass
+            case _ if node in unread:
+                nodes += [each for each in ast.iter_child_nodes(node) if not isinstance(each, ast.Constant)]
+            case ast.Call(
+                func=ast.Name(id=name) | ast.Attribute(attr=name),
+                args=[ast.List(elts=[ast.Constant(value=str(program)), *_]), *_],
+            ) if name in _STARTING:
+                yield f"{program} *"
+                nodes += ast.iter_child_nodes(node)
             case ast.Constant(value=str(text)):
                 yield text
             case ast.JoinedStr(values=parts):

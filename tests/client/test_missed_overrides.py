@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from meshflow.client.argument_sources import RetryArguments, layers_of, with_sources
+from meshflow.client.file_mentions import _may_read
 from meshflow.config.parameter_files import CommandArguments
 from meshflow.errors import UsageError
 from meshflow.models.workflow import Workflow
@@ -111,3 +112,25 @@ def test_the_value_of_the_file_is_no_override(caplog, typed):
 def test_only_the_changed_value_is_named(name, text):
     with pytest.raises(UsageError, match=f"override of {name};"):
         submit(DECLARED, {"width": "1", "fit.n": "2", name: text})
+
+
+@pytest.mark.parametrize(
+    ("name", "code", "file", "may_read"),
+    [
+        ("a.py", "yq = np.interp(xq, x, y)\nprint(yq, table['yq'])", "params.yaml", False),
+        ("a.R", "yq <- approx(x, y)\nyq = 1\nplot(yq , x)", "params.yaml", False),
+        ("a.py", "jq = json.loads(reply)", "params.json", False),
+        ("a.py", "out = name + '.json'\nopen(out, 'w').write(open(raw).read())", "params.json", False),
+        ("a.py", "Path(f'{name}.json').write_text(text)", "params.json", False),
+        ("a.py", "path = name + '.json'\nfull = top / path\nfull.read_text()", "params.json", True),
+        ("a.py", "open(f'{name}.json')", "params.json", True),
+        ("a.py", "json.load(file)", "params.json", True),
+        ("a.py", "subprocess.run(['yq', '.width', path])", "params.yaml", True),
+        ("a.py", "os.system(f'cat {path} | jq .width')", "params.json", True),
+        ("a.sh", 'width=$(yq -r .width "$1")', "params.yaml", True),
+        ("a.sh", 'if /usr/bin/jq -e .width "$1"; then echo; fi', "params.json", True),
+    ],
+)
+def test_only_code_that_reads_the_format_counts(tmp_path, name, code, file, may_read):
+    write(tmp_path, {name: code})
+    assert _may_read(str(tmp_path / name), str(tmp_path / file), set()) is may_read
