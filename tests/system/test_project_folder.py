@@ -320,6 +320,7 @@ def test_a_step_uses_the_environment_of_the_project_only_where_it_is(project, ha
             project.submit(first_on_other=["later"])
             assert (project.on("home") / "host.txt").read_text() == "home\n"
             assert "'step' (.venv)" in project.said
+            assert "environment=" in project.said
     assert project.hosts_of("step") == ["home"]
 
 

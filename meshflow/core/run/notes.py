@@ -115,7 +115,7 @@ WORDINGS = {
     ),
     Topic.PROJECT_FILES: Wording(
         "tasks have run only on hosts that see the project folder, because they use its files: ",
-        "to use all hosts, declare these files in inputs= and outputs=",
+        "to use all hosts, declare these files in inputs= and outputs=, or in place of a .venv, use environment=",
     ),
     Topic.PROJECT_COPY: Wording(
         "hosts have another folder at the project's path: ",
