@@ -13,6 +13,7 @@ from itertools import dropwhile
 from meshflow.dependencies.commands import _NON_READING, SHELLS, _is_prefix, _outputs
 from meshflow.dependencies.named_files import WORD
 from meshflow.dependencies.scripts import _COMMENT, _INTERPRETER, SUFFIXES, UNKNOWN, _joined_paths
+from meshflow.dependencies.text_tools import is_text_tool
 from meshflow.system.shell_syntax import HOLE, Argument, ShellText, expand, outline
 
 EVERYTHING = "*"
@@ -77,6 +78,8 @@ class Mentions:
     """The programs that it starts."""
     started_elsewhere: set[str] = field(default_factory=set)
     """The programs that Python code may start in another folder."""
+    follows_names: bool = True
+    """Whether it may open the files that another file names."""
 
     def update(self, other: "Mentions") -> None:
         """Add those of a script that the code uses."""
@@ -92,6 +95,7 @@ class Mentions:
         self.inline_python |= other.inline_python
         self.calls |= other.calls
         self.started_elsewhere |= other.started_elsewhere
+        self.follows_names |= other.follows_names
         self.uses_tools |= other.uses_tools
 
     def add_path(self, text: str) -> None:
@@ -148,7 +152,7 @@ class CommandMentions:
     """Reads the commands of one step, or one shell script."""
 
     def __init__(self) -> None:
-        self.found = Mentions()
+        self.found = Mentions(follows_names=False)
         self._folders = ["."]
         self._is_predictable = True
         """Whether no command so far may have made a script, or changed the folder."""
@@ -187,6 +191,7 @@ class CommandMentions:
         program, *rest = [each.text for each in dropwhile(_is_prefix, arguments)] or [""]
         name = os.path.basename(program)
         operands = [word for word in rest if not word.startswith("-")]
+        self.found.follows_names |= not is_text_tool([each.text for each in arguments])
         self.found.words.add(name)
         self.found.words.update(word.partition("=")[0] for word in rest if word.startswith("--"))
         self._add_started_script(program, rest)
@@ -222,6 +227,7 @@ class CommandMentions:
 
     def _add_argument(self, argument: Argument) -> None:
         text = argument.text
+        self.found.follows_names |= bool(_COMPUTED.search(text))
         if not _PATH.fullmatch(_COMPUTED.sub("*", text)) or " " in text or "(" in text:
             self._add_inline_code(text)
         for folder in self._folders:

@@ -33,6 +33,9 @@ _USUAL_DEPTH = 4
 _MAX_TEXT_BYTES = 16 * 1024 * 1024
 """A larger file is data, which names no inputs. Each submission would have to search it."""
 
+_MAX_LISTED = 10 * MAX_FILES
+"""A step stores the names in its lists, and each row reads them."""
+
 _KINDS_IN_IMAGES = ("docker", "nbdocker")
 _CONFIGURATIONS = (".json", ".yaml", ".yml", ".toml", ".ini", ".cfg", ".conf")
 
@@ -159,9 +162,14 @@ class InputSelector:
             self.readers.setdefault(path, []).append(step)
 
         declared = (use.inputs | use.outputs) - {ALL}
-        listed = self._listed_files(top, mentions, use.inputs) - mentions.names - mentions.written - declared
-        excess = set(sorted(listed)[:MAX_FILES]) if len(listed) > MAX_FILES else set()
-        names = {*filter(_is_key, mentions.names - mentions.written - declared), *(() if excess else listed)}
+        in_lists = self._listed_files(top, use) - mentions.written - declared
+        listed = {key for key in in_lists - mentions.names if not self._is_declared(escape(key))}
+        listed = {key for key in listed if not self._environments.above(top, key)}
+        excess: set[str] = set()
+        if len(listed) > _MAX_LISTED or not has_project:
+            excess.update(sorted(listed)[:MAX_FILES])
+            listed.clear()
+        names = {*filter(_is_key, mentions.names - mentions.written - declared)}
         names = {name for name in names if not self._environments.above(top, name)}  # A copy would lack its packages.
         self._select_environments(use, top, declared)
         settings = settings_files.settings_of(mentions) - declared
@@ -180,11 +188,11 @@ class InputSelector:
         guesses = self._guesses(mentions, top, declared)
         hidden = self._hidden_files(top) - declared if mentions.uses_tools else set()
         endings = sorted(mentions.endings) if use.inputs else []
-        if not (asked or settings or hidden or guesses or endings or patterns - {EVERYTHING}):
+        if not (asked or listed or settings or hidden or guesses or endings or patterns - {EVERYTHING}):
             step._take_wanted(unavailable=sorted(elsewhere | excess))
             return
         unusable = settings_files.unusable(top, settings)
-        wanted = (*asked, *settings, *hidden, *guesses, *(patterns - {EVERYTHING}))
+        wanted = (*asked, *listed, *settings, *hidden, *guesses, *(patterns - {EVERYTHING}))
         sidecar_outputs = {text for text in self._outputs if endings and text.endswith((*endings, "/", "}"))}
         step._take_wanted(
             settings=sorted((settings | hidden) - unusable),
@@ -195,6 +203,8 @@ class InputSelector:
             outputs=sorted({output for text in wanted for output in self._outputs_for(text)} | sidecar_outputs),
             unavailable=sorted(unusable | elsewhere | excess),
             endings=endings,
+            listed=sorted(listed),
+            also_listed=_not_covered(in_lists - listed, use.inputs)[:_MAX_LISTED] if listed else (),
         )
         if unwatched := hidden | {name for name in present - settings if not _is_file_name(name)}:
             step._project_files = tuple(sorted(unwatched))
@@ -209,11 +219,14 @@ class InputSelector:
         if found is not None:
             step._environments = tuple(found)
 
-    def _listed_files(self, top: str, mentions: Mentions, inputs: set[str]) -> set[str]:
-        """The files that the configuration files and the tables of a step list, unless a step declares them."""
-        files = [name for name in mentions.names | inputs if name.endswith(_CONFIGURATIONS)]
-        listed = _files_among(top, mentions.listed).union(*(self._listed_in(top, name) for name in files))
-        return {key for key in listed if not self._is_declared(escape(key))}
+    def _listed_files(self, top: str, use: _Use) -> set[str]:
+        """The files that the configuration files and the tables of a step list, if it may open them."""
+        mentions = use.mentions
+        is_command = use.step._job_role == "command" and use.step.kinds[0] not in _KINDS_IN_IMAGES
+        if is_command and mentions.calls and not mentions.follows_names:
+            return set()
+        files = [name for name in mentions.names | use.inputs if name.endswith(_CONFIGURATIONS)]
+        return _files_among(top, mentions.listed).union(*(self._listed_in(top, name) for name in files))
 
     def _guesses(self, mentions: Mentions, top: str, declared: set[str]) -> set[str]:
         """Those that are in a folder of the project, and mean no file of the step."""
@@ -228,6 +241,11 @@ class InputSelector:
 
 def _is_key(path: str) -> bool:
     return not is_outside(path) and path.partition("/")[0] != RESERVED
+
+
+def _not_covered(keys: Iterable[str], texts: Iterable[str]) -> list[str]:
+    patterns = [*map(Pattern, texts)]
+    return sorted(key for key in keys if not any(each.covers(key) for each in patterns))
 
 
 def _at_all_depths(top: str, name: str) -> set[str]:

@@ -14,13 +14,14 @@ from typing import NamedTuple
 
 from meshflow.dependencies.states import status_of
 from meshflow.protocol.dependencies import Kind
+from meshflow.volumes import listed_files
 from meshflow.volumes.keys import ALL, covering, format_keys, is_outside, is_tree
 from meshflow.volumes.patterns import Pattern, escape
 from meshflow.volumes.storage import MissingFile, Storage
 
 MAX_FILES = 1000
 MAX_BYTES = 256 * 1024 * 1024
-"""The limits for one name or pattern. More is data, which each step would copy."""
+"""The limits for one name or pattern, and for all listed files. More is data, which each step would copy."""
 
 _MAX_LOOKUPS = 100
 _FEW_INPUTS = 6
@@ -47,6 +48,10 @@ class Wanted(NamedTuple):
     """Files of the project that it cannot get."""
     endings: tuple[str, ...] = ()
     """It may append these to the name of an input, or put them in place of its suffix."""
+    listed: tuple[str, ...] = ()
+    """The files that only its configuration files and tables name."""
+    also_listed: tuple[str, ...] = ()
+    """The other files in these lists, which its code names or other steps declare."""
 
 
 class ImplicitInputs:
@@ -78,6 +83,7 @@ class ImplicitInputs:
         self._listings = [each for each in map(Pattern, wanted.patterns) if self._is_for_declared(each)]
         for name in dict.fromkeys((*wanted.settings, *wanted.names, *self._sidecars(inputs))):
             self._add_name(name)
+        self._add_listed(inputs)
         for pattern in map(Pattern, (*wanted.patterns, *wanted.guesses)):
             if not self._is_for_declared(pattern):
                 self._add_pattern(pattern)
@@ -113,6 +119,17 @@ class ImplicitInputs:
             self.withheld.add(name)
         else:
             self.keys.append(name)
+
+    def _add_listed(self, inputs: Collection[str]) -> None:
+        own = {*inputs}.intersection((*self._wanted.listed, *self._wanted.also_listed))
+        names, missed = listed_files.for_row(self._wanted.listed, own)
+        names = [name for name in names if not self._is_declared(name)]
+        if self._is_too_large(names):
+            missed += names
+        else:
+            for name in names:
+                self._add_name(name)
+        self.withheld.update([name for name in missed if not self._is_declared(name)][:MAX_FILES])
 
     def _add_pattern(self, pattern: Pattern) -> None:
         is_folder = is_tree(pattern.text)

@@ -21,7 +21,7 @@ from meshflow.config.parameter_files import CommandArguments
 from meshflow.errors import UsageError
 from meshflow.protocol.records import State
 from meshflow.session.runs.provenance import provenance
-from meshflow.volumes.implicit_inputs import MAX_FILES
+from meshflow.volumes.implicit_inputs import MAX_BYTES, MAX_FILES
 from tests.patience import PATIENCE_S
 from tests.system.real_mesh import eventually
 from tests.volumes.pipelines import ran
@@ -292,7 +292,39 @@ def test_a_step_gets_each_file_that_a_task_creates_under_a_name_in_its_code(clie
 def test_a_step_is_told_of_a_list_with_too_many_files(client: Client, top: Path) -> None:
     listed = [f"listed/{number}.txt" for number in range(MAX_FILES + 1)]
     write(top, dict.fromkeys(listed, "") | {"conf/many.json": json.dumps(listed)})
-    assert "list (listed/0.txt" in notes(run(client, top, step("list", "cat conf/many.json")))
+    assert "list (listed/0.txt" in notes(run(client, top, step("list", "$python -c pass conf/many.json")))
+
+
+def test_a_step_is_told_of_a_list_with_too_many_bytes(client: Client, top: Path) -> None:
+    listed = [f"listed/{number}.txt" for number in range(3)]
+    write(top, dict.fromkeys(listed, "") | {"conf/many.json": json.dumps(listed)})
+    for name in listed:
+        os.truncate(top / name, MAX_BYTES // 2)
+    assert "list (listed/0.txt" in notes(run(client, top, step("list", "$python -c pass conf/many.json")))
+
+
+@pytest.mark.parametrize("count", [20, MAX_FILES + 1])
+def test_a_row_does_not_get_the_listed_files_of_other_rows(client: Client, top: Path, count: int) -> None:
+    listed = [f"raw/s{number}.csv" for number in range(count)]
+    write(top, dict.fromkeys(listed, "") | {"rows.csv": "sample,path\na,raw/s0.csv\nb,raw/s1.csv\n"})
+    lines = ["from meshflow import read_rows", f"FILES = {[*listed, 'conf/x.json']}"]
+    lines += ["@task(inputs={'raw': '$path'}, outputs={'out': 'out/$sample'})", "def fit(raw, out):"]
+    lines += ["    Path(out).write_text(f'{FILES.index(str(raw))} {sum(Path(x).exists() for x in FILES)}')"]
+    assert notes(run(client, top, *lines, "fit.map(read_rows('rows.csv'))")) == "[]"
+    assert outputs(top) == {"a": b"0 2", "b": b"1 2"}
+
+
+def test_text_tools_do_not_follow_the_names_in_a_file(client: Client, top: Path) -> None:
+    listed = [f"listed/{number}.txt" for number in range(MAX_FILES + 1)]
+    write(top, dict.fromkeys(listed, "") | {"labels.json": json.dumps(listed), "one.json": '"data/a.csv"'})
+    name = "tr -d '\"' < one.json"
+    following = {"xargs": f"{name} | xargs cat", "inner": f"cat $$({name})", "input": f"cat < $$({name})"}
+    following["loop"] = f"for each in $$({name}); do cat $$each; done"
+    following["shell"] = f"{name} | sed 's/^/cat /' | sh"
+    lines = [step(key, text, "inputs=['one.json']") for key, text in following.items()]
+    lines.append(step("count", "cat labels.json | wc -l", "inputs=['labels.json']"))
+    assert notes(run(client, top, *lines)) == "[]"
+    assert outputs(top) == dict.fromkeys(following, b"1\n") | {"count": b"0\n"}
 
 
 def test_a_step_with_many_inputs_gets_their_sidecars(client: Client, top: Path) -> None:
