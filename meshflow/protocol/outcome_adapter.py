@@ -87,6 +87,8 @@ _NOTE_STARTS = {
     Topic.LOST_INSTRUMENT: (
         "note: interrupted tasks have made all their calls again, because another run may have used their instruments: "
     ),
+    Topic.DEAD_CALLER: "note: tasks have died, and may not have cleaned up: ",
+    Topic.RECOMPUTED: "note: finished tasks have run again, because their large results were lost with a node: ",
     Topic.NO_CLEANUP: (
         "note: interrupted tasks may not have cleaned up, because another run may have used their instruments: "
     ),

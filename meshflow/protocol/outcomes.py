@@ -143,6 +143,8 @@ class Topic(Enum):
     UNFINISHED_CLEANUP = "unfinished_cleanup"
     LOST_INSTRUMENT = "lost_instrument"
     NO_CLEANUP = "no_cleanup"
+    DEAD_CALLER = "dead_caller"
+    RECOMPUTED = "recomputed"
     BLOCKED_CLEANUP = "blocked_cleanup"
     REFUSED_CALL = "refused_call"
     SKIPPED_CALL = "skipped_call"

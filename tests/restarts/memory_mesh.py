@@ -238,6 +238,10 @@ class MemoryMesh(OfflineMesh):
     def has_attempts(self):
         return bool(self._busy)
 
+    @property
+    def all_wait(self):
+        return all(process.is_waiting for process in self._busy)
+
     def has_ended(self, run):
         return self.perform([LoadRun(run.id)])[0].state.is_final
 

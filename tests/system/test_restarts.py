@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from meshflow.protocol.outcomes import Topic
 from meshflow.protocol.records import State
 from tests.restarts.programs import FOOTER, HEADER, LEAVES, Behaviour, Ledger, in_plain_python, open_tasks, program
 from tests.skips import LONG, needs_program
@@ -254,3 +255,43 @@ def root(folder, x):
 """
     run = beamline.submit(beamline.write("deaf.py", HEADER + LEAVES + source + FOOTER), {"folder": str(tmp_path)})
     assert (finish(run), ledger.effects()) == (State.FAILED, ["lock", "unlock"])
+
+
+LARGE_RESULTS = """
+@task
+def expose(folder, effect, *, context):
+    write(folder, context, effect)
+    return os.urandom(2_000_000)
+
+@task
+def save(images, answer):
+    return len(images)
+
+@workflow
+def scan(folder: str):
+    image = expose(folder, "single")
+    rows = expose.map([folder], effect="row")
+    return save([image, rows], wait_for("ok", after=[image, rows]))
+
+@task(queue="workflow")
+def root(folder, x):
+    return scan(folder).result()
+"""
+
+
+def test_a_called_workflow_keeps_large_results_of_single_tasks_and_reports_lost_rows(tmp_path):
+    ledger = Ledger(tmp_path / "effects")
+    with host(tmp_path) as mesh:
+        for name in ("owner", "worker"):
+            mesh.start(name, QUEUES[name])
+            mesh.await_ready(name)
+        run = mesh.submit(
+            mesh.write("flow.py", HEADER + LEAVES + LARGE_RESULTS + FOOTER), {"folder": str(ledger.folder)}
+        )
+        eventually(lambda: open_tasks(run) == {"root", "ok", "save"}, "the wait")
+        mesh.kill("worker")
+        mesh.start("worker", QUEUES["worker"])
+        run.send("ok", 1)
+        assert finish(run) is State.COMPLETED
+        assert sorted(effect for _, effect in ledger.lines()) == ["row", "row", "single"]
+        assert [(note.topic, note.detail) for note in run.view().outcome.notes] == [(Topic.RECOMPUTED, "'expose_2'")]

@@ -6,7 +6,8 @@ Invariants:
    attempt.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping, MutableMapping, Sequence
+from typing import Any
 
 from meshflow.core.owner.jobs import PreparedJob
 from meshflow.core.owner.scheduler import DagScheduler
@@ -22,7 +23,12 @@ from meshflow.protocol.events import JobRequeued
 from meshflow.protocol.jobs import ChainJob, GroupJob
 from meshflow.protocol.messages import Cancel, Work
 from meshflow.protocol.needs import Needs
+from meshflow.protocol.noted_adapter import as_noted
+from meshflow.protocol.outcome_adapter import read_outcome
+from meshflow.protocol.outcomes import Cause, Note, Topic
 from meshflow.protocol.records import Noted, TaskEnded, TaskStarted, ValuesLost
+
+_DEATHS = (Cause.CRASHED, Cause.OUT_OF_MEMORY, Cause.NODE_LOST)
 
 
 class Attempts:
@@ -32,6 +38,8 @@ class Attempts:
         self.names, self.max_losses = names, max_losses
         self.cancelled: dict[Attempt, None] = {}
         """Outdated attempts that were told to end, and must not be adopted later."""
+        self.waiting_callers: MutableMapping[int, Any] = {}
+        """The callers whose current attempts wait for a call (`call_handler.py`)."""
         self._scheduler = scheduler
         self._fold, self._log, self._active = scheduler.fold, scheduler.log, scheduler.active
 
@@ -96,14 +104,24 @@ class Attempts:
         `lost_inputs` have run again."""
         effects = self.log_end(end)
         if lost_inputs:
-            self._scheduler.record(ValuesLost(lost_inputs))
+            self.recompute(lost_inputs)
         if end.retry:
             self._scheduler.reschedule(end.task, retry_at)
         return effects
 
+    def recompute(self, tasks: tuple[int, ...]) -> None:
+        """These tasks have lost their results. Where tasks call tasks, users rely on finished tasks not to repeat."""
+        fold = self._fold
+        self._scheduler.record(ValuesLost(tasks))
+        for mapped in dict.fromkeys(map(fold.mapped_of, tasks)) if fold.calls.callers else ():
+            name = fold.tasks.names[mapped]
+            self._scheduler.record(as_noted(Note(Topic.RECOMPUTED, repr(name), name)))
+
     def log_end(self, end: TaskEnded) -> list[Effect]:
         """As `end`, but the caller must reschedule the task."""
         stop = self._fold.stop
+        if end.task in self._fold.calls.with_handlers and not end.retry and read_outcome(end).cause in _DEATHS:
+            self._scheduler.record(as_noted(Note(Topic.DEAD_CALLER, repr(self._fold.tasks.names[end.task]))))
         size_bytes = len(end.value.inline) + len(end.error) + len(end.reason + end.labels + end.needs)
         if rows := end.rows or end.new_rows:
             size_bytes += rows_bytes(rows) + sum(map(len, (end.inputs or {}).values()))
@@ -119,6 +137,7 @@ class Attempts:
         if not self.remove(task):
             return []
         name = self.names.get(node, node)
+        is_excused |= self.waiting_callers.pop(task, None) is not None  # It has not caused the loss.
         if is_preempted and self._fold.tasks.shapes[task].resumes:
             end = interrupted_entry(attempt, self._fold, name)
         else:

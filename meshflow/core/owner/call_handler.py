@@ -73,6 +73,7 @@ class CallHandler:
     ) -> None:
         self.waiters: dict[int, _Waiter] = {}
         """The callers that wait for the end of a call."""
+        attempts.waiting_callers = self.waiters
         self._diverged: dict[int, int] = {}
         """For each caller, the last restart after which it has made a call that no earlier attempt had made."""
         self._scheduler, self._attempts, self._fold = scheduler, attempts, scheduler.fold

@@ -29,7 +29,7 @@ from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.effects import Effect, Send
 from meshflow.protocol.member import NO_LINK, SLOW_INPUT, Member
 from meshflow.protocol.messages import Cancel, Owned
-from meshflow.protocol.records import Noted, Stop, ValuesLost
+from meshflow.protocol.records import Noted, Stop
 
 
 class Liveness:
@@ -133,7 +133,7 @@ class Liveness:
         tasks = [task for task in tasks if any(not fold.states[each].is_final for each in fold.consumers(task))]
         rerun = with_lost_inputs(fold, tasks)
         if rerun and all(self._placement.candidates(task) and not fold.history.losses[task] for task in rerun):
-            self._scheduler.record(ValuesLost(rerun))
+            self._attempts.recompute(rerun)
 
     # --- members ---
 

@@ -65,6 +65,13 @@ WORDINGS = {
         "interrupted tasks have made all their calls again, because another run may have used their instruments: ",
         "to fail instead, give one of the calls at_most_once=True",
     ),
+    Topic.DEAD_CALLER: Wording(
+        "tasks have died, and may not have cleaned up: ", "retry the run, or check what they have left behind"
+    ),
+    Topic.RECOMPUTED: Wording(
+        "finished tasks have run again, because their large results were lost with a node: ",
+        "if they have side effects or varying results, give them persist=True",
+    ),
     Topic.NO_CLEANUP: Wording(
         "interrupted tasks may not have cleaned up, because another run may have used their instruments: ",
         "check what they have left behind",

@@ -85,12 +85,14 @@ class CallSettings:
         return replace(spec, tasks=tasks, other_profiles=profiles, ingredients=None, former_fingerprints=None)
 
     def _placed(self, task: TaskSpec, *, is_result: bool, is_kept: bool, has_data: bool) -> TaskSpec:
-        """A result that the caller has seen must never be computed again, so it is stored until the run completes."""
+        """A result that the caller has seen must never be computed again, so it is stored until the run completes.
+        So are the other results of a called workflow, except those of its maps, which pass from row to row."""
+        is_stored = is_result or (task.splits is None and not task.is_builtin)
         inherits_pool = self._pool and not parse_queue_option(task.queue)[1]
         queue = own_queue(task.queue, self._pool) if inherits_pool else task.queue
         return task._replace(
             queue=queue,
-            persist=task.persist or is_result,
-            is_stored_for_caller=is_result and not is_kept,
+            persist=task.persist or is_stored,
+            is_stored_for_caller=is_stored and not is_kept,
             has_large_arguments=has_data,
         )
