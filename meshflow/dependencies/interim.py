@@ -22,10 +22,9 @@ def dependencies_so_far() -> Sequence[Dependency]:
 
 
 def failed_lookups() -> Sequence[str]:
-    """The absolute paths at which traced programs have found nothing; none without a trace."""
+    """The absolute paths at which traced programs, and the Python code of a step, have found nothing."""
     trace = observer._trace
-    if trace is None:
-        return ()
     with observer.resumed():
-        observer._handle(lambda *_: trace.collect(), ())
-    return trace.missing
+        if trace is not None:
+            observer._handle(lambda *_: trace.collect(), ())
+        return [*(() if trace is None else trace.missing), *observer.recording.step_lookups]

@@ -40,6 +40,7 @@ _MIN_PREFIX = 3
 _MAX_FILES_PER_FOLDER = 5000
 """More files of one folder are replaced by their tree."""
 _MAX_DEPENDENCIES = 100_000
+_MAX_STEP_LOOKUPS = 1000
 
 _CHANGES = (Kind.SET, Kind.PUSH)
 
@@ -70,6 +71,10 @@ class Recording:
         self.deferred = DeferredPaths()
         self.new_links: dict[str, list[str]] = {}
         """The links that it has made, each with its targets in their order. They may be gone at its end."""
+        self.is_in_step = False
+        """Whether its own code runs in a working folder."""
+        self.step_lookups: dict[str, None] = {}
+        """The paths in a step's working folder at which its Python code has found nothing."""
         self._read: dict[str, Dependency] = {}
         self._referenced: dict[str, int | None] = {}
         """The paths for compiled code, each with the inode that it had when it was recorded; None: it had no file."""
@@ -88,6 +93,11 @@ class Recording:
         self._written_before: int | None = None
         self._hash_budget_bytes = _HASHED_BYTES
         self.started_ns = 0
+
+    def add_step_lookup(self, path: str) -> None:
+        """Python code has found nothing at this path in a working folder."""
+        if len(self.step_lookups) < _MAX_STEP_LOOKUPS:
+            self.step_lookups[path] = None
 
     @property
     def is_used(self) -> bool:

@@ -5,6 +5,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import chdir, nullcontext
 from typing import Any, Unpack
 
+from meshflow.dependencies.observer import observer
 from meshflow.models.action import Action
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.job_options import TaskVariables
@@ -108,6 +109,7 @@ class FunctionStep(Step):
                 bound.arguments[name] = variables[name]
         present = {"store": store, "signal": signal, "context": context}
         injected = {name: present[name] for name in injected_of(self._function)}
+        observer.recording.is_in_step = self.has_files
         with self._staged(data, files) as (folder, log), chdir(folder) if folder else nullcontext(), printing_to(log):
             action = action_of(self.name, self._function(*bound.args, **bound.kwargs, **injected))
         returned = action.data[RETURNED]

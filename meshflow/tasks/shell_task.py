@@ -7,8 +7,8 @@ the output.
 
 import os
 import sys
-from collections.abc import Mapping, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import lru_cache, partial
 from pathlib import Path
 from typing import Unpack
@@ -133,7 +133,17 @@ class ShellTask(CommandStep):
             cwd = None if (folder := staged or self._cwd) is None else os.fspath(folder)
             settings = _settings_of(observer.versions, misfit.profile, *self._env)
         observer.add(*settings)
-        return nullcontext(partial(self._execute, cwd, env, stop))
+        if staged is None or not self._scripts or observer.is_tracing:
+            return nullcontext(partial(self._execute, cwd, env, stop))
+        return self._executing_scripts(os.fspath(staged), env, stop)
+
+    @contextmanager
+    def _executing_scripts(self, folder: str, env: dict[str, str], stop: StopSignal | None) -> Iterator[Execute]:
+        from meshflow.dependencies.script_lookups import logged_lookups  # Few steps need it.
+
+        scripts = self._submitted_scripts()
+        with logged_lookups(folder, [f"{scripts.folder}/{key}" for key in scripts.keys], env) as added:
+            yield partial(self._execute, folder, env, stop, added=added)
 
     def _command_env(self) -> dict[str, str]:
         inherited = (*pinned_variables, *shared_variables(misfit.profile), *self._inherit)
@@ -143,8 +153,16 @@ class ShellTask(CommandStep):
         return env if importer.active is None else env | importer.active.with_local_paths(env)
 
     def _execute(
-        self, cwd: str | None, env: dict[str, str], stop: StopSignal | None, command: Command, out: Sink, err: Sink
+        self,
+        cwd: str | None,
+        env: dict[str, str],
+        stop: StopSignal | None,
+        command: Command,
+        out: Sink,
+        err: Sink,
+        added: dict[str, str] | None = None,
     ) -> int:
+        """The variables `added` are MeshFlow's own, so the result does not depend on them."""
         words = arguments_of(command)
         code = () if observer.is_tracing else observer.record_command(words, cwd or ".", env or os.environ)
         with observer.paused():
@@ -152,7 +170,7 @@ class ShellTask(CommandStep):
             shell_settings.note_command(words, code, env)
         try:
             with nullcontext() if observer.is_tracing else observer.paused():
-                group = running(command, stdout=out, stderr=err, cwd=cwd, env=env)
+                group = running(command, stdout=out, stderr=err, cwd=cwd, env=env | added if added else env)
         except (OSError, ValueError) as exc:
             raise WorkflowError(
                 f"a command of task {self.name!r} could not be started: {exc}; check cwd={str(cwd)!r}, and that no "

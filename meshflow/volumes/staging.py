@@ -264,7 +264,10 @@ class Staging:
         if (paths := interim.failed_lookups()) and folder_of(self._volume) is not None:
             keys = {path.removeprefix(f"{folder}/") for path in paths if path.startswith(f"{folder}/")}
             keys = {key for key in keys if not self._is_output(key) and not is_scratch(key, self._scratch)}
-            missed.update(filter(self.storage.exists, keys))
+            found = [key for key in keys if not os.path.lexists(f"{folder}/{key}") and self.storage.exists(key)]
+            if unforeseen := sorted({*found} - missed):  # A kept result would not have the note.
+                observer.add(Dependency(Kind.UNKNOWN, f"it has missed {unforeseen[0]}"))
+            missed.update(found)
         if missed := {key for key in missed if not os.path.lexists(f"{folder}/{key}")}:
             remarks.tell(Topic.MISSED_FILE, self._task, format_keys(missed, 3))
 

@@ -388,6 +388,40 @@ def test_a_trace_reports_a_failed_lookup(client: Client, top: Path) -> None:
     assert "hidden (exclude.txt)" in notes(run(client, top, step("hidden", command, "trace=True")))
 
 
+HIDDEN = "Path('txt.edulcxe'[::-1])"
+PROBES = {
+    "path": f"{HIDDEN}.exists()",
+    "file": f"{HIDDEN}.is_file()",
+    "text": f"os.path.isfile(str({HIDDEN}))",
+    "caught": f"import contextlib\nwith contextlib.suppress(OSError): open({HIDDEN})",
+}
+
+
+@pytest.mark.parametrize("is_script", [False, True])
+@pytest.mark.parametrize("probe", [*PROBES, "absent"])
+def test_python_that_misses_a_file_by_a_computed_name_is_reported_each_time(
+    client: Client, top: Path, probe: str, is_script: bool
+) -> None:
+    code = PROBES.get(probe, "Path('txt.enon'[::-1]).exists()")
+    write(top, {"scripts/probe.py": f"{IMPORTS}{code}\n"})
+    function = [*IMPORTS.splitlines(), "@task(outputs=['out/hidden'], cache=True)", "def hidden():"]
+    function += [*(f"    {line}" for line in code.splitlines()), "    Path('out/hidden').touch()", "hidden()"]
+    lines = [step("hidden", "$python scripts/probe.py", "cache=True")] if is_script else function
+    for is_first in (True, False):
+        done = run(client, top, *lines)
+        assert ("hidden (exclude.txt)" in notes(done)) == (probe != "absent")
+        assert bool(ran(done)) == (is_first or probe != "absent")
+
+
+def test_a_watched_script_keeps_its_own_sitecustomize(client: Client, top: Path, tmp_path: Path) -> None:
+    write(tmp_path / "site", {"sitecustomize.py": "OWN = 1"})
+    code = "import os, pickle, sitecustomize, sys\nprint(sitecustomize.OWN, sys.path[1], pickle.dumps(os.path.exists))"
+    write(top, {"scripts/own.py": code})
+    env = {"PYTHONPATH": str(tmp_path / "site")}
+    completed(run(client, top, step("own", f"{sys.executable} scripts/own.py", f"env={env}")))
+    assert outputs(top)["own"] == subprocess.check_output([sys.executable, "scripts/own.py"], cwd=top, env=env)
+
+
 def test_a_notebook_that_climbs_starts_in_its_own_folder(client: Client, top: Path) -> None:
     pytest.importorskip("nbclient")
     cells = {
