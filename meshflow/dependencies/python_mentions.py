@@ -53,7 +53,7 @@ def of_function(function: object) -> Mentions:
                 cells = [cell.cell_contents for cell in each.__closure__ or ()]
                 values.update(zip(each.__code__.co_freevars, cells, strict=True))
             constants = {name: str(value) for name, value in values.items() if isinstance(value, str | PurePath)}
-            found.update(_of_code(each.__code__, constants))
+            found.update(of_code(each.__code__, constants))
             _add_tables(found, [each.__defaults__ or (), *(x.values() for x in values.values() if type(x) is dict)])
             for table in [value for value in values.values() if type(value) in (list, tuple)]:
                 found.listed.update(str(value) for value in table if isinstance(value, str | PurePath))
@@ -72,7 +72,14 @@ def _add_tables(found: Mentions, tables: Iterable[Collection[object]]) -> None:
                 add(str(value))
 
 
-def _of_code(code: CodeType, constants: Mapping[str, str]) -> Mentions:
+def attributes_in(code: CodeType) -> set[str]:
+    """The attributes and global names that a function uses."""
+    inner = [attributes_in(each) for each in code.co_consts if isinstance(each, CodeType)]
+    return {*code.co_names}.union(*inner)
+
+
+def of_code(code: CodeType, constants: Mapping[str, str]) -> Mentions:
+    """For the body of one function, in which these names have these values."""
     tree = None
     with suppress(OSError, SyntaxError, TokenError):  # The file may have been edited.
         tree = outline.parse(dedent(inspect.getsource(code)))

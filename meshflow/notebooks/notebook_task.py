@@ -293,7 +293,7 @@ class NotebookTask(Step):
             and self._code_digest() not in ("", self._submitted_code)
         ):
             task_notes.add(Note(Topic.OTHER_NOTEBOOK, self._notebook))
-        with self._staged(data, files, report=output, scripts=scripts) as (staged, log):
+        with self._staged(data, store, files, report=output, scripts=scripts) as (staged, log):
             workspace = staged or Path(self._workspace or "").absolute()
             with tempfile.TemporaryDirectory(prefix="meshflow-notebook-") as folder:
                 is_diverted = diversion.volume is not None and (staged is None or os.path.isabs(output))

@@ -133,7 +133,11 @@ class FunctionTask(Step):
             except KeyError:
                 if parameter.default is parameter.empty:
                     raise self._unresolved(parameter.name, source) from None
-        with self._staged(data, files) as (folder, log), chdir(folder) if folder else nullcontext(), printing_to(log):
+        with (
+            self._staged(data, store, files) as (folder, log),
+            chdir(folder) if folder else nullcontext(),
+            printing_to(log),
+        ):
             value = self._call_function(func, bound)
         if self._arg is not None:
             data[self._arg] = value

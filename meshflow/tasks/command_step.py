@@ -218,7 +218,7 @@ class CommandStep(Step, ABC):
         stderr: list[str] = []
         with (
             self._launching(commands) if self._scripts else nullcontext(Launch(commands)) as launch,
-            self._staged(data, files, scripts=launch.scripts) as (staged, log),
+            self._staged(data, store, files, scripts=launch.scripts) as (staged, log),
             self._executing(staged or launch.folder, abort_watch(signal)) as execute,
         ):
             for command, (template, values) in zip(launch.commands, templates, strict=True):

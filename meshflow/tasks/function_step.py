@@ -110,13 +110,30 @@ class FunctionStep(Step):
         present = {"store": store, "signal": signal, "context": context}
         injected = {name: present[name] for name in injected_of(self._function)}
         observer.recording.is_in_step = self.has_files
-        with self._staged(data, files) as (folder, log), chdir(folder) if folder else nullcontext(), printing_to(log):
+        with (
+            self._staged(data, store, files) as (folder, log),
+            chdir(folder) if folder else nullcontext(),
+            printing_to(log),
+        ):
             action = action_of(self.name, self._function(*bound.args, **bound.kwargs, **injected))
         returned = action.data[RETURNED]
         if folder is not None and (top := folder_of(self._volume)) is not None:
             returned = moved_paths(returned, str(folder), top)
         data[RETURNED] = returned
         return Action(data, limit=action.limit)
+
+    def _value_lookup(self, data: MultiTaskData, store: DataStoreDocument) -> Callable[[str], Sequence[object]]:
+        assert self._bound is not None
+        given = self._by_parameter(self._bound.arguments, self._bound.keywords)
+        of_run = super()._value_lookup(data, store)
+        defaults = {name: each.default for name, each in signature_of(self._function).parameters.items()}
+
+        def lookup(name: str) -> Sequence[object]:
+            if name in given:
+                return (given[name],)
+            return of_run(name) if name in self._names_in_files or name not in defaults else (defaults[name],)
+
+        return lookup
 
     @property
     def _takes_after(self) -> bool:

@@ -21,6 +21,7 @@ from meshflow.dependencies.named_files import WORD, read_large_text
 from meshflow.dependencies.scripts import _MAGIC, SUFFIXES, ScriptReader
 from meshflow.tasks import settings_files
 from meshflow.tasks.environment_selection import EnvironmentSelector
+from meshflow.tasks.value_selection import ValueUses, condensed, value_uses
 from meshflow.volumes.implicit_inputs import MAX_FILES
 from meshflow.volumes.keys import ALL, RESERVED, is_outside, is_tree
 from meshflow.volumes.patterns import Pattern, escape
@@ -54,6 +55,7 @@ class _Use(NamedTuple):
     mentions: Mentions
     scripts: dict[str, Mentions]
     """What each of its scripts has added to the `mentions`."""
+    values: ValueUses
 
 
 class InputSelector:
@@ -77,6 +79,7 @@ class InputSelector:
         self._inputs: set[str] = set()
         self._outputs: dict[str, Pattern] = {}
         """Those of all steps."""
+        self._condensed_outputs: set[str] = set()
         self.readers: dict[str, list[Step]] = {}
         """The steps that declare or mention a file, by its absolute path."""
 
@@ -90,6 +93,7 @@ class InputSelector:
         self._inputs = {text for use in uses for text in use.inputs}
         written = {*outputs, *(text for use in uses for text in use.outputs)}
         self._outputs = {text: Pattern(text) for text in sorted(written)}
+        self._condensed_outputs = {*condensed(written)}
         pattern_counts = Counter(text for use in uses for text in use.mentions.patterns)
         script_counts = Counter(key for use in uses for key in use.scripts)
         for use in uses:
@@ -104,7 +108,7 @@ class InputSelector:
         step._choose_start_folder(found, values)
         inputs = {text for name in step._inputs for text in name.patterns(values)}
         outputs = {text for name in (*step._outputs, *step._saved_names) for text in name.patterns(values)}
-        return _Use(step, inputs, outputs, step._located_mentions(found), scripts)
+        return _Use(step, inputs, outputs, step._located_mentions(found), scripts, value_uses(step, values, found))
 
     def _read_code(self, step: "Step", values: Mapping[str, object]) -> tuple[Mentions, dict[str, Mentions]]:
         """All that the code of a step mentions, and the part of each script."""
@@ -188,23 +192,27 @@ class InputSelector:
         guesses = self._guesses(mentions, top, declared)
         hidden = self._hidden_files(top) - declared if mentions.uses_tools else set()
         endings = sorted(mentions.endings) if use.inputs else []
-        if not (asked or listed or settings or hidden or guesses or endings or patterns - {EVERYTHING}):
+        templates = use.values.templates
+        if not (asked or listed or settings or hidden or guesses or endings or templates or patterns - {EVERYTHING}):
             step._take_wanted(unavailable=sorted(elsewhere | excess))
             return
         unusable = settings_files.unusable(top, settings)
         wanted = (*asked, *listed, *settings, *hidden, *guesses, *(patterns - {EVERYTHING}))
         sidecar_outputs = {text for text in self._outputs if endings and text.endswith((*endings, "/", "}"))}
+        outputs = {output for text in wanted for output in self._outputs_for(text)} | sidecar_outputs
         step._take_wanted(
             settings=sorted((settings | hidden) - unusable),
             names=sorted(asked),
             patterns=sorted(patterns),
             required=sorted(required & patterns),
             guesses=sorted(guesses),
-            outputs=sorted({output for text in wanted for output in self._outputs_for(text)} | sidecar_outputs),
+            outputs=sorted(outputs | self._condensed_outputs if templates else outputs),
             unavailable=sorted(unusable | elsewhere | excess),
             endings=endings,
             listed=sorted(listed),
             also_listed=_not_covered(in_lists - listed, use.inputs)[:_MAX_LISTED] if listed else (),
+            templates=templates,
+            columns=use.values.columns,
         )
         if unwatched := hidden | {name for name in present - settings if not _is_file_name(name)}:
             step._project_files = tuple(sorted(unwatched))

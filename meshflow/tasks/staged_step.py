@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from meshflow.tasks.project_environments import ProjectEnvironments
     from meshflow.tasks.step_scripts import StepScripts
     from meshflow.volumes.implicit_inputs import ImplicitInputs
+    from meshflow.volumes.path_values import Lookup
     from meshflow.volumes.staging import Staging
 
 
@@ -97,19 +98,30 @@ class StagedStep(CallableStep):
         """Called at the submission: the paths in its code, from the top of its working folder."""
         return mentions
 
-    def _implicit_search(self, files: StepFiles) -> "Callable[[Staging], ImplicitInputs] | None":
+    def _implicit_search(
+        self, files: StepFiles, data: MultiTaskData, store: DataStoreDocument
+    ) -> "Callable[[Staging], ImplicitInputs] | None":
         """For `Staging.find_implicit`."""
-        return partial(self._implicit_inputs, files) if self._wanted else None
+        return partial(self._implicit_inputs, files, self._value_lookup(data, store)) if self._wanted else None
 
-    def _implicit_inputs(self, files: StepFiles, staging: "Staging") -> "ImplicitInputs":
-        from meshflow.volumes.implicit_inputs import ImplicitInputs, Wanted  # Few steps need it.
+    def _value_lookup(self, data: MultiTaskData, store: DataStoreDocument) -> "Lookup":
+        """Finds the values that its code gets."""
+        return Variables(unspelled(self._vars), data, store).get
+
+    def _implicit_inputs(self, files: StepFiles, lookup: "Lookup", staging: "Staging") -> "ImplicitInputs":
+        from meshflow.volumes.implicit_inputs import ImplicitInputs, Wanted  # Few steps need these.
+        from meshflow.volumes.path_values import PathValues
 
         wanted = Wanted(*self._wanted)
-        storage = staging.storage if any(wanted._replace(unavailable=())) else None
         inputs = [*map(str, files.inputs), *(name.text for name in self._inputs if not name.is_one_placeholder)]
         outputs = [*files.outputs, *filter(None, [files.log])]
         scripts = self._submitted_scripts().keys if self._scripts else ()
-        return ImplicitInputs(self.name, wanted, storage, inputs, outputs, scripts)
+        values: list[str] = []
+        if wanted.templates:
+            in_file_names = [each for name in (*self._inputs, *self._written_names) for each in name.placeholders]
+            values = PathValues(lookup, wanted.columns, in_file_names).paths(wanted.templates, inputs)
+        storage = staging.storage if values or wanted.needs_volume else None
+        return ImplicitInputs(self.name, wanted, storage, inputs, outputs, scripts, values)
 
     def _take_scripts(self, scripts: tuple[str, int, tuple[str, ...]], folder: str) -> None:
         """Called at the submission, during which the scripts are in `folder`."""
@@ -286,7 +298,12 @@ class StagedStep(CallableStep):
 
     @contextmanager
     def _staged(
-        self, data: MultiTaskData, files: StepFiles, report: str | None = None, scripts: Collection[str] = ()
+        self,
+        data: MultiTaskData,
+        store: DataStoreDocument,
+        files: StepFiles,
+        report: str | None = None,
+        scripts: Collection[str] = (),
     ) -> Iterator[tuple[Path | None, BinaryIO | None]]:
         """The working folder with the inputs, and the open log; None if there is none. The outputs are copied from the
         folder when the block has ended without an error. `report` names an output that is copied even after an error.
@@ -301,7 +318,7 @@ class StagedStep(CallableStep):
             self._check_volume()
         staging = self._staging(data, self._optional_keys(files))
         staging.owned = self._owned_trees(files)
-        staging.find_implicit = self._implicit_search(files)
+        staging.find_implicit = self._implicit_search(files, data, store)
         environments = self._used_environments
         with (
             staging.folder(files.inputs, files.outputs, report, scripts) as folder,

@@ -592,7 +592,7 @@ class Step(StagedStep):
         checksums: list[object] = []
         if files.inputs or self._wanted:
             staging = self._staging(data)
-            staging.find_implicit = self._implicit_search(files)
+            staging.find_implicit = self._implicit_search(files, data, store)
             checksums += sorted(staging.checksums(files.inputs).items())
         checksums += self._input_order(data, store).items()
         if not self.has_declared_inputs_only:

@@ -94,7 +94,7 @@ class StepReceipt:
         files = step.files(data, store)
         scripts = self._scripts = step._scripts and step._submitted_scripts()
         staging = Staging(step.name, step.volume, data, access=access, leftovers=step._leftovers(data), scripts=scripts)
-        staging.find_implicit = step._implicit_search(files)
+        staging.find_implicit = step._implicit_search(files, data, store)
         self.storage, self._volume, self._outputs = staging.storage, step.volume, files.outputs
         if step._bound is not None and access is Access.FULL and self.storage.home_folder is not None:
             step._bound.storage = self.storage

@@ -16,7 +16,7 @@ from meshflow.dependencies.states import status_of
 from meshflow.protocol.dependencies import Kind
 from meshflow.volumes import listed_files
 from meshflow.volumes.keys import ALL, covering, format_keys, is_outside, is_tree
-from meshflow.volumes.patterns import Pattern, escape
+from meshflow.volumes.patterns import Pattern, escape, with_prefix
 from meshflow.volumes.storage import MissingFile, Storage
 
 MAX_FILES = 1000
@@ -52,6 +52,17 @@ class Wanted(NamedTuple):
     """The files that only its configuration files and tables name."""
     also_listed: tuple[str, ...] = ()
     """The other files in these lists, which its code names or other steps declare."""
+    templates: tuple[str, ...] = ()
+    """The paths that start with a value of the run, as texts for `Pattern`."""
+    columns: tuple[str, ...] = ()
+    """The keys and attributes that it may take from such values."""
+    folders: tuple[str, ...] = ()
+    """The folders of the project that it needs even without their files."""
+
+    @property
+    def needs_volume(self) -> bool:
+        """Whether it asks for files whatever its values are."""
+        return any((self.settings, self.names, self.patterns, self.guesses, self.endings, self.listed))
 
 
 class ImplicitInputs:
@@ -65,14 +76,17 @@ class ImplicitInputs:
         inputs: Collection[str],
         outputs: Collection[str],
         scripts: Collection[str],
+        values: Sequence[str] = (),
     ) -> None:
         """`inputs` and `outputs` are the declared names, with and without their values. `scripts` were submitted.
+        `values` are the paths for the templates.
 
         Raises:
             MissingFile: a required pattern cannot be supplied.
         """
         self.keys: list[str] = []
         self.withheld = {*wanted.unavailable}
+        self.folders = [*wanted.folders]
         self._task = task
         self._wanted = wanted
         self._has_inputs = bool(inputs)
@@ -87,6 +101,7 @@ class ImplicitInputs:
         for pattern in map(Pattern, (*wanted.patterns, *wanted.guesses)):
             if not self._is_for_declared(pattern):
                 self._add_pattern(pattern)
+        self._add_values(values)
         self.keys = [key for key in dict.fromkeys(self.keys) if key not in scripts]
 
     def _sidecars(self, inputs: Collection[str]) -> list[str]:
@@ -130,6 +145,42 @@ class ImplicitInputs:
             for name in names:
                 self._add_name(name)
         self.withheld.update([name for name in missed if not self._is_declared(name)][:MAX_FILES])
+
+    def _add_values(self, paths: Sequence[str]) -> None:
+        paths = [path for path in paths if not self._is_declared(path)]
+        is_data = len(paths) > MAX_FILES
+        if is_data:
+            self.withheld.update(filter(self._storage.exists, paths[:MAX_FILES]))
+        for path in () if is_data else paths:
+            if "*" in path:
+                pattern = Pattern("*".join(map(escape, path.split("*"))))
+                if (pattern.top or "." in path) and not self._is_for_declared(pattern):
+                    self._add_pattern(pattern)
+            elif not is_tree(path) and self._storage.exists(path):
+                self._add_name(path)
+            elif not self._add_folder(path.removesuffix("/") + "/") and "." in path and not is_tree(path):
+                self._add_name(path)  # A retry notices if it appears.
+
+    def _add_folder(self, tree: str) -> bool:
+        """Returns whether the step asks for a folder, and not for a missing file."""
+        pattern = Pattern(escape(tree))
+        if self._is_for_declared(pattern):
+            return True
+        if any(each.literals[0].startswith(tree) for each in self._outputs):  # Each row would list all results.
+            if self._storage.names_in(tree):
+                self.withheld.add(tree)
+        elif self._storage.names_in(tree):
+            self._add_pattern(pattern)
+        elif "." in tree:
+            return False
+        elif self._has_folder(tree):
+            self._add_pattern(pattern)
+            self.folders.append(tree)
+        return True
+
+    def _has_folder(self, tree: str) -> bool:
+        parent = tree[: tree.rfind("/", 0, -1) + 1]
+        return any(with_prefix(self._storage.names_in(parent), tree.removeprefix(parent)))
 
     def _add_pattern(self, pattern: Pattern) -> None:
         is_folder = is_tree(pattern.text)

@@ -15,11 +15,16 @@ def for_row(listed: Sequence[str], own: Collection[str]) -> tuple[list[str], lis
     """The files that a row gets, and those that it may miss. `own` are its inputs among the files in the lists."""
     if not own:
         return [*listed], []
-    of_rows = {*map(_kind, own)}
-    others = {key: kind for key in listed if (kind := _kind(key)) not in of_rows}
+    others = {key: _kind(key) for key in of_other_kinds(listed, own)}
     counts = Counter(others.values())
     shared = [key for key, kind in others.items() if counts[kind] <= _MAX_SHARED]
     return shared, [key for key, kind in others.items() if counts[kind] > _MAX_SHARED]
+
+
+def of_other_kinds(listed: Sequence[str], own: Collection[str]) -> list[str]:
+    """The files of a list that are not the inputs of other rows."""
+    of_rows = {*map(_kind, own)}
+    return [key for key in listed if _kind(key) not in of_rows]
 
 
 def _kind(key: str) -> tuple[str, str]:

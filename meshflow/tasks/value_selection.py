@@ -1,0 +1,78 @@
+"""At a submission: how the code of a step uses the values that only the run has (`volumes/path_values.py`).
+
+The code is read once more, with a mark in place of each value. A path that starts with a mark becomes a template.
+"""
+
+import inspect
+import posixpath
+import re
+from collections.abc import Collection, Iterable, Mapping
+from types import FunctionType
+from typing import TYPE_CHECKING, NamedTuple
+
+from meshflow.dependencies import python_mentions
+from meshflow.dependencies.mentions import CommandMentions, Mentions
+from meshflow.tasks.signatures import injected_of, signature_of
+from meshflow.volumes.keys import is_tree
+from meshflow.volumes.patterns import Pattern
+
+if TYPE_CHECKING:
+    from meshflow.tasks.step import Step
+
+_MARK = "meshflow_value_{}_"
+_MARKED = re.compile(_MARK.format(r"(\d+)"))
+_MAX_OUTPUTS = 200
+"""Each step with templates stores the outputs of all steps."""
+
+
+class ValueUses(NamedTuple):
+    """The fields `templates` and `columns` of `Wanted`."""
+
+    templates: tuple[str, ...] = ()
+    columns: tuple[str, ...] = ()
+
+
+def value_uses(step: "Step", known: Mapping[str, object], mentions: Mentions) -> ValueUses:
+    """`known` are the values that the `mentions` of the step include."""
+    function = getattr(step, "_function", None)
+    if function is None:
+        names = sorted({*(step.value_names or ())} - {*step._path_names, *known})
+    else:
+        names = sorted({*signature_of(function).parameters} - {*step._path_names, *injected_of(function)})
+    if not names:
+        return ValueUses()
+    marks = {name: _MARK.format(index) for index, name in enumerate(names)}
+    plain = inspect.unwrap(function) if function is not None else None
+    columns: set[str] = set()
+    if type(plain) is FunctionType:
+        found = python_mentions.of_code(plain.__code__, marks)
+        columns = {*filter(str.isidentifier, mentions.names), *python_mentions.attributes_in(plain.__code__)}
+    elif step._job_role == "command":
+        found = CommandMentions().read(step._foreseen_commands({**known, **marks}))
+    else:
+        found = step._located_mentions(Mentions(names={*marks.values()}))
+    wholes = {f"{mark}/" for mark in marks.values()}
+    paths = {*found.names, *found.patterns, *(found.guesses - wholes)}
+    paths = {path for path in paths if _MARKED.match(path) and path.rstrip("/") not in found.written}
+    templates = sorted(_MARKED.sub(lambda mark: f"${{{names[int(mark[1])]}}}", path) for path in paths)
+    return ValueUses(tuple(templates), tuple(sorted(columns))) if templates else ValueUses()
+
+
+def condensed(outputs: Collection[str]) -> Iterable[str]:
+    """Few patterns that cover these outputs. If they are many, the patterns cover similar files too."""
+    for widen in (_with_any_name, _top_folder):
+        if len(outputs) > _MAX_OUTPUTS:
+            outputs = {*map(widen, outputs)}
+    return outputs
+
+
+def _with_any_name(text: str) -> str:
+    suffix = posixpath.splitext(text)[1]
+    if is_tree(text) or Pattern(suffix).wildcards:
+        return text
+    return posixpath.join(posixpath.dirname(text), f"*{suffix}")
+
+
+def _top_folder(text: str) -> str:
+    top, slash, _ = text.partition("/")
+    return re.sub(r"(?<![\w{$])([A-Za-z_-]*)\d+", r"\1*", top) + slash
