@@ -26,6 +26,9 @@ _STARTING = ("system", "popen", "run", "call", "check_call", "check_output", "ge
 _CHANGE_FOLDER = "chdir"
 _START_FOLDER = "cwd"
 _WRITING = ("write_text", "write_bytes", "to_csv", "savefig")
+_MAKING = ("mkdir", "makedirs")
+_COPY_FOLDER = "copytree"
+_TESTING = ("isdir", "is_dir")
 _LARGE_TABLE = 100
 """A smaller dictionary is taken for settings."""
 
@@ -177,6 +180,12 @@ class _PythonReader(ast.NodeVisitor):
             if command != UNKNOWN or name not in ("run", "call") or "subprocess" in ast.unparse(call.func):
                 self._found.update(CommandMentions().read([command]))
                 self._starts_any_list |= words is None and UNKNOWN in first
+        elif name in _MAKING:
+            self._found.made_folders.add(posixpath.normpath(first if first.replace(UNKNOWN, "") else owner))
+        elif name == _COPY_FOLDER and call.args[1:]:
+            self._found.made_folders.add(posixpath.normpath(self._value(call.args[1])))
+        elif name in _TESTING:
+            self._found.tested_folders.add(posixpath.normpath(first or owner))
         elif name in _WRITING:
             self._found.written.add(posixpath.normpath(owner if name.startswith("write") else first))
         elif name == "open" and call.args[1:] and self._value(call.args[1]).startswith("w"):

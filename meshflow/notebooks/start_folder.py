@@ -43,6 +43,8 @@ def from_top(folder: str, mentions: Mentions) -> Mentions:
         patterns=_from(folder, mentions.patterns),
         guesses=_from(folder, mentions.guesses),
         written=_from(folder, mentions.written),
+        made_folders=_from(folder, mentions.made_folders),
+        tested_folders=_from(folder, mentions.tested_folders),
     )
 
 
