@@ -22,6 +22,7 @@ from meshflow.dependencies.scripts import _MAGIC, SUFFIXES, ScriptReader
 from meshflow.tasks import settings_files
 from meshflow.tasks.environment_selection import EnvironmentSelector
 from meshflow.tasks.needed_folders import needed_folders
+from meshflow.tasks.repository_use import uses_repository, warn_of_missing_repository
 from meshflow.tasks.value_selection import ValueUses, condensed, value_uses
 from meshflow.volumes.implicit_inputs import MAX_FILES
 from meshflow.volumes.keys import ALL, RESERVED, is_outside, is_tree, trees_of
@@ -102,6 +103,8 @@ class InputSelector:
                 if script_counts[key] > 1:
                     self._drop_files_of_others(use.mentions, shared)
             self._select(use, {text for text in use.mentions.patterns if pattern_counts[text] == 1})
+        asking_git = [use.step.name for use in uses if uses_repository(use.mentions, use.inputs)]
+        warn_of_missing_repository(asking_git, self._projects[0])
 
     def _use_of(self, step: "Step", arguments: Mapping[str, object]) -> _Use:
         values = step._known_values(arguments)
