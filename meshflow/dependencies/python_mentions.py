@@ -29,6 +29,8 @@ _WRITING = ("write_text", "write_bytes", "to_csv", "savefig")
 _MAKING = ("mkdir", "makedirs")
 _COPY_FOLDER = "copytree"
 _TESTING = ("isdir", "is_dir")
+_TEMPLATE_LOADERS = ("FileSystemLoader", "TemplateLookup")
+_FOLDER_KEYWORDS = ("searchpath", "directories")
 _LARGE_TABLE = 100
 """A smaller dictionary is taken for settings."""
 
@@ -180,6 +182,10 @@ class _PythonReader(ast.NodeVisitor):
             if command != UNKNOWN or name not in ("run", "call") or "subprocess" in ast.unparse(call.func):
                 self._found.update(CommandMentions().read([command]))
                 self._starts_any_list |= words is None and UNKNOWN in first
+        elif name in _TEMPLATE_LOADERS:
+            self._add_searched(
+                [*call.args[:1], *(each.value for each in call.keywords if each.arg in _FOLDER_KEYWORDS)]
+            )
         elif name in _MAKING:
             self._found.made_folders.add(posixpath.normpath(first if first.replace(UNKNOWN, "") else owner))
         elif name == _COPY_FOLDER and call.args[1:]:
@@ -191,6 +197,13 @@ class _PythonReader(ast.NodeVisitor):
         elif name == "open" and call.args[1:] and self._value(call.args[1]).startswith("w"):
             self._found.written.add(posixpath.normpath(first))
         return False
+
+    def _add_searched(self, folders: Iterable[ast.expr]) -> None:
+        for folder in folders:
+            if isinstance(folder, ast.List | ast.Tuple):
+                self._add_searched(folder.elts)
+            else:
+                self._found.add_listing(self._value(folder))
 
     def _value(self, node: ast.AST) -> str:
         """The path for which an expression stands, with `UNKNOWN` for each part that only the run knows."""

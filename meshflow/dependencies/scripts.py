@@ -107,6 +107,8 @@ class ScriptReader(_Reader):
         self.found = _ProjectFiles({folder: None}, project=project, copy=copy, also=also)
         self.has_unknown_script = False
         """Whether the name of a script contains `UNKNOWN`."""
+        self.notebook_roots: dict[str, None] = {}
+        """The folders that notebooks add to `sys.path`, as seen from their own folders."""
         self._add_roots(environment.get("PYTHONPATH", "").split(":"))
 
     def read(self, commands: Iterable[str | Sequence[str]]) -> set[str]:
@@ -172,7 +174,17 @@ class ScriptReader(_Reader):
                 for _, line in _MAGIC.findall(text):
                     self.add_shell(line)
                 source = python.of_text(text)
-                self._add_source(source if source.is_understood else python.of_text(_MAGIC.sub(r"\1pass", text)), "")
+                source = source if source.is_understood else python.of_text(_MAGIC.sub(r"\1pass", text))
+                self._add_notebook_roots(source, os.path.dirname(path))
+                self._add_source(source, "")
+
+    def _add_notebook_roots(self, source: python.Outline, folder: str) -> None:
+        """Jupyter starts a kernel in the folder of its notebook."""
+        for word in (*source.texts, *_joined_paths(source.text)) if "sys.path" in source.text else ():
+            root = os.path.normpath(os.path.join(folder, word))
+            if word.startswith("../") and key_in(self.found.copy, root) and os.path.isdir(root):
+                self.notebook_roots[root] = None
+                self._roots[root] = None
 
     def _add_roots(self, words: Sequence[str]) -> None:
         self._roots.update((path, None) for word in words for path in self.found.folders_of(word))

@@ -213,7 +213,7 @@ class NotebookTask(Step):
 
     def _use_scripts(self) -> tuple[Collection[str], dict[str, str]]:
         """Record the scripts and modules that the submitted notebook uses. Returns their keys, and the variables with
-        which the kernel finds the modules beside the notebook."""
+        which the kernel finds the modules beside the notebook and in the folders that it names."""
         from meshflow.dependencies.scripts import NOWHERE, ScriptReader  # Few notebooks need it.
 
         scripts, notebook = self._submitted_scripts(), self._submitted_notebook
@@ -223,11 +223,12 @@ class NotebookTask(Step):
             keys = reader.read([("python", f"{scripts.folder}/{notebook}")]).intersection(scripts.keys) - {notebook}
             used = {f"{scripts.folder}/{key}": scripts.dependency(key) for key in sorted(keys)}
         observer.record_scripts(used, are_all=self.has_files and not reader.found.imports_anything)
-        beside = os.path.dirname(notebook)
-        if not any(key.startswith(f"{beside}/") for key in keys) or importer.active is None:
+        roots = [os.path.dirname(notebook), *sorted(reader.keys_of(reader.notebook_roots))]
+        roots = [root for root in roots if any(key.startswith(f"{root}/") for key in keys)]
+        if not roots or importer.active is None:
             return keys, {}
-        on_node = f"{importer.active.python_path}:{scripts.folder}/{beside}"
-        return keys, {"PYTHONPATH": on_node if self._image is None else beside}
+        on_node = [importer.active.python_path, *(f"{scripts.folder}/{root}" for root in roots)]
+        return keys, {"PYTHONPATH": ":".join(on_node if self._image is None else roots)}
 
     def _cells_on_node(self) -> object:
         if self._submitted_notebook:
