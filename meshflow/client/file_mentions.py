@@ -13,6 +13,8 @@ from contextlib import suppress
 from pathlib import PurePath
 
 from meshflow.client.unread_suffixes import unread_suffixes
+from meshflow.dependencies import makefiles
+from meshflow.dependencies.mentions import CommandMentions
 from meshflow.dependencies.named_files import WORD, read_text
 from meshflow.dependencies.python_mentions import _STARTING
 from meshflow.dependencies.scripts import ScriptReader
@@ -36,6 +38,7 @@ _COMMAND = (
     r"""{}[ \t]+(?:--?\w|[\w.'"$*\\]|<(?!-))"""
 )
 """A program where a command starts, with an argument. A variable of the same name has an operator there."""
+_MAKE = re.compile(r"\bg?make\b")
 _YQ = re.compile(_COMMAND.format("yq"))
 _TOOLS = {".yaml": _YQ, ".yml": _YQ, ".json": re.compile(_COMMAND.format("jq"))}
 
@@ -43,11 +46,24 @@ _TOOLS = {".yaml": _YQ, ".yml": _YQ, ".json": re.compile(_COMMAND.format("jq"))}
 def code_naming(submission: Submission, file: str) -> list[str]:
     """The paths of the scripts, modules and notebooks of a submission that may read the file at this absolute path."""
     variables = {name for name, text in os.environ.items() if names_file([text], file, is_whole=True)}
-    return [path for path in _code_of(submission) if _may_read(path, file, variables)]
+    code = _code_of(submission)
+    return [*(path for path in code if _may_read(path, file, variables)), *_makefiles_naming(code, file)]
+
+
+def _makefiles_naming(code: Iterable[str], file: str) -> list[str]:
+    """The makefiles of the current folder that name the file, if the code runs `make`."""
+    texts = [text for path in code for text in _texts_of(path, _code_in(path)) if _MAKE.search(text)]
+    calls = {call for text in texts for call in CommandMentions().read([text]).calls}
+    paths = [path for call in sorted(calls) for path in makefiles.files_of(call, current_folder())]
+    return [path for path in paths if names_file([_COMMENT.sub("", read_text(path))], file)]
+
+
+def _code_in(path: str) -> str:
+    return _cells_of(path) if path.endswith(".ipynb") else read_text(path)
 
 
 def _may_read(path: str, file: str, variables: set[str]) -> bool:
-    code = _cells_of(path) if path.endswith(".ipynb") else read_text(path)
+    code = _code_in(path)
     suffix = PurePath(file).suffix.lower()
     parser = _PARSERS.get(suffix)
     if parser is not None and parser.search(_COMMENT.sub("", code)):

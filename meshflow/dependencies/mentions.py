@@ -156,9 +156,10 @@ class Mentions:
 class CommandMentions:
     """Reads the commands of one step, or one shell script."""
 
-    def __init__(self) -> None:
+    def __init__(self, folder: str = ".") -> None:
+        """The commands start in this relative `folder`."""
         self.found = Mentions(follows_names=False)
-        self._folders = ["."]
+        self._folders = [folder]
         self._is_predictable = True
         """Whether no command so far may have made a script, or changed the folder."""
 

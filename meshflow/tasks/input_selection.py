@@ -16,6 +16,7 @@ from pathlib import PurePath
 from typing import TYPE_CHECKING, NamedTuple
 
 from meshflow.dependencies import python_mentions
+from meshflow.dependencies.makefiles import add_makefiles
 from meshflow.dependencies.mentions import EVERYTHING, CommandMentions, Mentions
 from meshflow.dependencies.named_files import WORD, read_large_text
 from meshflow.dependencies.scripts import _MAGIC, SUFFIXES, ScriptReader
@@ -135,6 +136,7 @@ class InputSelector:
         scripts = {key: self._of_script(copy, key, modules) for key in keys}
         for each in scripts.values():
             found.update(each)
+        add_makefiles(found, self._projects[0])
         for text in [*found.inline_python]:
             found.update(python_mentions.of_source(text, "", modules))
         settings_files.add_profile(found, self._projects[0])
