@@ -64,10 +64,10 @@ def prepare_commands(
     commands = task.commands(data, store, files)
     launch = stack.enter_context(task._launching(commands)) if task._scripts else Launch(commands)
     commands = [*launch.commands]
-    staged = stage(data).prepare(files, launch.scripts) if task.has_files else launch.folder
+    staged = stage(data).prepare(store, files, launch.scripts) if task.has_files else launch.folder
     if isinstance(task, ShellTask):
         return Commands(shown, commands, staged or task._cwd, task._command_env())
-    folder = staged or Path(task._workspace or stage(data).prepare(files)).absolute()
+    folder = staged or Path(task._workspace or stage(data).prepare(store, files)).absolute()
     return _in_container(task, Commands(shown, commands, folder, os.environ), task._linked_folders(staged))
 
 

@@ -6,6 +6,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.task_data import MultiTaskData
 from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.tasks.step import Step
@@ -49,11 +50,11 @@ class LocalStaging(Staging):
         """The folder in which the step works."""
         return Path(self._working_folder.path, self._inner)
 
-    def prepare(self, files: StepFiles, scripts: Collection[str] = ()) -> Path:
+    def prepare(self, store: DataStoreDocument, files: StepFiles, scripts: Collection[str] = ()) -> Path:
         """Returns the folder in which the step works. Raises as `Staging.folder`."""
         self._inner = inner_tree([*map(str, files.inputs), *files.outputs])
         self.owned = self._step._owned_trees(files)
-        self.find_implicit = self._step._implicit_search(files)
+        self.find_implicit = self._step._implicit_search(files, self._data, store)
         self._working_folder.make("")
         try:
             self._prepare(files.inputs, files.outputs, str(self.top), scripts)
@@ -76,9 +77,11 @@ class LocalStaging(Staging):
             self._fetch(name, FileRef(storage.volume, key, type_of_name(key), earlier.size, earlier.sha256), folder)
 
     @contextmanager
-    def staged(self, files: StepFiles, scripts: Collection[str] = ()) -> Iterator[tuple[Path, None]]:
+    def staged(
+        self, store: DataStoreDocument, files: StepFiles, scripts: Collection[str] = ()
+    ) -> Iterator[tuple[Path, None]]:
         """As `Step._staged`."""
-        top = self.prepare(files, scripts)
+        top = self.prepare(store, files, scripts)
         yield top, None
         self._optional = self._step._optional_keys(files)
         volume = Volume("debug", str(top))
@@ -102,7 +105,13 @@ class LocalStaging(Staging):
 def stage_locally(step: Step, stage: Callable[[MultiTaskData], LocalStaging]) -> None:
     """Let the step work with the staging that `stage` returns for its data."""
 
-    def staged(data: MultiTaskData, files: StepFiles, report: str | None = None, scripts: Collection[str] = ()) -> Any:
-        return stage(data).staged(files, scripts)
+    def staged(
+        data: MultiTaskData,
+        store: DataStoreDocument,
+        files: StepFiles,
+        report: str | None = None,
+        scripts: Collection[str] = (),
+    ) -> Any:
+        return stage(data).staged(store, files, scripts)
 
     vars(step)["_staged"] = staged
