@@ -200,7 +200,7 @@ class InputSelector:
         endings = sorted(mentions.endings) if use.inputs else []
         folders = needed_folders(mentions, top, use.outputs) - {tree for text in declared for tree in trees_of(text)}
         folders = {tree for tree in folders if not self._environments.above(top, tree)}
-        templates = use.values.templates
+        templates = use.values.templates or use.values.written_templates
         if not (asked or listed or settings or hidden or guesses or endings or templates or patterns - {EVERYTHING}):
             step._take_wanted(unavailable=sorted(elsewhere | excess), folders=sorted(folders))
             return
@@ -220,7 +220,8 @@ class InputSelector:
             listed=sorted(listed),
             also_listed=_not_covered(in_lists - listed, use.inputs)[:_MAX_LISTED] if listed else (),
             folders=sorted(folders),
-            templates=templates,
+            templates=use.values.templates,
+            written_templates=use.values.written_templates,
             columns=use.values.columns,
         )
         if unwatched := hidden | {name for name in present - settings if not _is_file_name(name)}:

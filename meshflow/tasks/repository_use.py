@@ -7,6 +7,7 @@ import logging
 import os
 import posixpath
 from collections.abc import Collection
+from itertools import pairwise
 from pathlib import PurePath
 
 from meshflow.dependencies.mentions import Mentions, Words
@@ -47,5 +48,5 @@ def warn_of_missing_repository(steps: Collection[str], project: str) -> None:
 
 def _asks_own_folder(call: Words) -> bool:
     words = [part for word in call[1:] for part in word.split("=", 1)]
-    places = [place for option, place in zip(words, words[1:], strict=False) if option in _PLACE_OPTIONS]
+    places = [place for option, place in pairwise(words) if option in _PLACE_OPTIONS]
     return not any(place.startswith(("/", "~")) for place in places) and {*words}.isdisjoint(_INDEPENDENT)

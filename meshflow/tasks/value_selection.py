@@ -6,7 +6,7 @@ The code is read once more, with a mark in place of each value. A path that star
 import inspect
 import posixpath
 import re
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from types import FunctionType
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -26,10 +26,11 @@ _MAX_OUTPUTS = 200
 
 
 class ValueUses(NamedTuple):
-    """The fields `templates` and `columns` of `Wanted`."""
+    """The fields of `Wanted` with these names."""
 
     templates: tuple[str, ...] = ()
     columns: tuple[str, ...] = ()
+    written_templates: tuple[str, ...] = ()
 
 
 def value_uses(step: "Step", known: Mapping[str, object], mentions: Mentions) -> ValueUses:
@@ -53,9 +54,15 @@ def value_uses(step: "Step", known: Mapping[str, object], mentions: Mentions) ->
         found = step._located_mentions(Mentions(names={*marks.values()}))
     wholes = {f"{mark}/" for mark in marks.values()}
     paths = {*found.names, *found.patterns, *(found.guesses - wholes)}
-    paths = {path for path in paths if _MARKED.match(path) and path.rstrip("/") not in found.written}
-    templates = sorted(_MARKED.sub(lambda mark: f"${{{names[int(mark[1])]}}}", path) for path in paths)
-    return ValueUses(tuple(templates), tuple(sorted(columns))) if templates else ValueUses()
+    paths = {path for path in paths if path.rstrip("/") not in found.written and path not in found.made_folders}
+    written = {*found.written, *(f"{path}/" for path in found.tested_folders)}
+    folders = {f"{folder}/" for folder in {*map(posixpath.dirname, written)} - found.made_folders}
+    return ValueUses(_templates(paths, names), tuple(sorted(columns)), _templates(folders, names))
+
+
+def _templates(paths: Iterable[str], names: Sequence[str]) -> tuple[str, ...]:
+    marked = filter(_MARKED.match, paths)
+    return tuple(sorted(_MARKED.sub(lambda mark: f"${{{names[int(mark[1])]}}}", path) for path in marked))
 
 
 def condensed(outputs: Collection[str]) -> Iterable[str]:

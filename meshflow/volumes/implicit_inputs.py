@@ -8,7 +8,7 @@ Invariants:
 """
 
 import posixpath
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from functools import cached_property
 from typing import NamedTuple
 
@@ -58,6 +58,8 @@ class Wanted(NamedTuple):
     """The keys and attributes that it may take from such values."""
     folders: tuple[str, ...] = ()
     """The folders of the project that it needs even without their files."""
+    written_templates: tuple[str, ...] = ()
+    """As `templates`, for the folders to which it writes."""
 
     @property
     def needs_volume(self) -> bool:
@@ -103,6 +105,10 @@ class ImplicitInputs:
                 self._add_pattern(pattern)
         self._add_values(values)
         self.keys = [key for key in dict.fromkeys(self.keys) if key not in scripts]
+
+    def add_folders(self, trees: Iterable[str]) -> None:
+        """Add those of these folders that the volume has, without their files."""
+        self.folders += [tree for tree in trees if self._has_folder(tree)]
 
     def _sidecars(self, inputs: Collection[str]) -> list[str]:
         """The names that the step may derive from those of its inputs."""

@@ -31,6 +31,8 @@ class PathValues:
     def paths(self, templates: Sequence[str], inputs: Collection[str]) -> list[str]:
         """Normalized paths in the volume, which may have a `*`, or end in a slash."""
         found: list[str] = []
+        if not templates:
+            return found
         words = {each for name in self._in_file_names for each in self._values(name) if _is_word(each)}
         for template in map(Pattern, templates):
             first, *others = template.wildcards
