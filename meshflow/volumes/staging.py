@@ -70,7 +70,8 @@ _MANY_BYTES = 10**9
 """A step that copies more says how to avoid this."""
 
 _INNER = "meshflow-work/"
-"""A step with inputs such as `../a` works so many folders deep that these paths lead to them."""
+"""A step works one folder deep, so that `..` is its own too. With inputs such as `../../a`, it works so many folders
+deep that these paths lead to them."""
 
 _RELATIVE_PATH = re.compile(r"(?<![\w./+-])[\w.][\w./+-]*\w")
 _MAX_WORDS = 300
@@ -208,13 +209,14 @@ class Staging:
                 if storage.folder is not None:  # Before a restart, this host may have worked there.
                     retain_orphans(f"{storage.folder}/{WORK_AREA}")
             names = [*map(str, inputs), *outputs]
-            self._inner = inner_tree(names)
+            self._inner = inner_tree(names) or _INNER
             trees = frozenset([tree for name in names for tree in trees_of(name)])
             trees = frozenset(filterfalse(self._is_owned, trees)) if self.owned else trees
+            trees = frozenset([*trees_of(self._inner), *(self._inner + tree for tree in trees)])
             self._working_folder = WorkingFolder(area, Layout(self._task.partition("[")[0], trees))
             whole = self._working_folder.path
             top = f"{whole}/{self._inner}".removesuffix("/")
-            with self._working_folder, retain_on_failure(self._task, whole, self._is_input):
+            with self._working_folder, retain_on_failure(self._task, whole, self._is_input, self._inner):
                 try:
                     self._prepare(inputs, outputs, top, scripts)
                     try:

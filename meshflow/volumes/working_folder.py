@@ -238,15 +238,15 @@ def _remove_folder(name: str, parent: int | None, kept: Mapping[str, object], tr
 
 @contextmanager
 def retain_on_failure(
-    task: str, folder: str | Path, is_input: Callable[[Path], bool] = lambda _: False
+    task: str, folder: str | Path, is_input: Callable[[Path], bool] = lambda _: False, inner: str = ""
 ) -> Iterator[None]:
     """If the block fails, keep what the task has written to its working folder, and say where: in the error, or else
-    in the output of the task, which is all that remains of a task that is killed."""
+    in the output of the task, which is all that remains of a task that is killed. The task works in the tree `inner`."""
     try:
         yield
     except BaseException as exc:
         with suppress(OSError):
-            if note := _retain_outputs(task, Path(folder), is_input):
+            if note := _retain_outputs(task, Path(folder), is_input, inner):
                 exc.add_note(note)
                 if isinstance(exc, StopTask) or not isinstance(exc, MeshflowError):
                     print(note, file=sys.stderr, flush=True)
@@ -270,18 +270,19 @@ def _hops(path: str) -> Iterator[str]:
         path = os.path.normpath(os.path.join(os.path.dirname(path), os.readlink(path)))
 
 
-def _retain_outputs(task: str, folder: Path, is_input: Callable[[Path], bool]) -> str:
+def _retain_outputs(task: str, folder: Path, is_input: Callable[[Path], bool], inner: str) -> str:
     written = []
     for path in [path for path in folder.rglob("*") if not path.is_dir()]:
         if is_input(path):
             with suppress(OSError):
                 path.unlink()
         else:
-            written.append(path.relative_to(folder).as_posix())
+            written.append(os.path.relpath(path, folder / inner))
     if not written:
         return ""
+    retained = failed_folders.retain(folder) / inner
     return (
-        f"what task {task!r} has written is in {failed_folders.retain(folder)} on {os.uname().nodename} for up to "
+        f"what task {task!r} has written is in {retained} on {os.uname().nodename} for up to "
         f"{failed_folders.RETENTION_DAYS} days: {format_keys(written)}"
     )
 

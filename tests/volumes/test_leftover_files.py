@@ -62,7 +62,7 @@ def test_a_failed_step_that_wrote_nothing_leaves_nothing(run: Run, disk: Volume,
 
 def test_the_next_step_removes_folders_of_old_failures(run: Run, disk: Volume) -> None:
     old, young = failed(run, disk, "touch a"), failed(run, disk, "touch a")
-    os.utime(old, (0, 0))
+    os.utime(old.parent, (0, 0))
     with working_folder():
         assert (old.exists(), young.exists()) == (False, True)
 

@@ -42,7 +42,7 @@ def test_outputs_stay_on_node_if_upload_fails(run: Run, tmp_path: Path, scratch:
         run(ShellTask("task", "printf result > out/x", outputs=["out/x"], volume=volume))
     [saved] = re.findall(r"what task 'task' has written is in (\S+) on ", str(caught.value))
     assert Path(saved, "out/x").read_text() == "result"
-    assert list(scratch.iterdir()) == [Path(saved)]
+    assert list(scratch.iterdir()) == [Path(saved).parent]
 
 
 def test_next_step_moves_folder_of_killed_step_to_failed_folders(scratch: Path) -> None:
