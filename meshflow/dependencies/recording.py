@@ -61,6 +61,8 @@ class Recording:
         """The submitted scripts, by the paths on this host for which they stand."""
         self.has_known_modules = False
         """Whether its programs are known to import only the modules that they name."""
+        self.named_paths: list[str] = []
+        """What the latest command and its scripts name."""
         self.has_forks = False
         self.is_traced = False
         """Whether its programs must run under `strace`."""
@@ -197,6 +199,7 @@ class Recording:
     def add_command(self, referenced: NamedFiles, folder: str) -> None:
         """The attempt is about to start a command in a folder."""
         self.has_programs = True
+        self.named_paths = [*referenced.code, *referenced.paths, *referenced.logs, *referenced.patterns]
         self._outputs |= referenced.outputs
         self._absolute |= referenced.absolute
         self.events += [Dependency(Kind.EXISTS, dependency_name(path), ABSENT) for path in referenced.shadows]

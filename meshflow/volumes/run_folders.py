@@ -104,13 +104,6 @@ class RunFolders:
                     + self._advice(each.name)
                 )
 
-    def check_running_task(self) -> None:
-        """As `check_used`, for what the running task has used so far."""
-        if observer.is_recording and not self.sees_all:
-            from meshflow.dependencies.interim import dependencies_so_far  # Few hosts need it.
-
-            self.check_used(dependencies_so_far())
-
     def _advice(self, path: str) -> str:
         if any(tree in self._inputs for tree in covering(f"{path}/")):
             return "use the label of this input in place of its absolute path"
@@ -167,6 +160,21 @@ def _is_of_host(dependency: Dependency) -> bool:
 
 
 active: RunFolders | None = None
+check_own_disk: Callable[[Sequence[Dependency]], None] | None = None
+"""While a step runs on a host that does not see its project: raises if it must move for what it has used."""
+
+
+def check_running_task() -> None:
+    """As `check_own_disk` and `RunFolders.check_used`, for what the running task has used so far."""
+    served = None if active is None or active.sees_all else active
+    if observer.is_recording and (served or check_own_disk):
+        from meshflow.dependencies.interim import dependencies_so_far  # Few hosts need it.
+
+        used = dependencies_so_far()
+        if check_own_disk is not None:
+            check_own_disk(used)
+        if served is not None:
+            served.check_used(used)
 
 
 def link_to(path: str | None) -> "ServerLink | None":

@@ -284,8 +284,7 @@ class Staging:
     def _finish(self, outputs: Sequence[str], report: str | None, folder: str) -> None:
         if problem := self._changed_link():
             raise FileChanged(problem)
-        if run_folders.active is not None:
-            run_folders.active.check_running_task()
+        run_folders.check_running_task()
         self._tell_missed(folder)
         produced = self._publish_outputs(outputs, folder) if outputs else {}
         is_output = report is None or any(covers(key, report) for key in outputs)

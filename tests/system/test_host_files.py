@@ -5,6 +5,8 @@ import importlib.util
 import pytest
 
 from meshflow.processes.runner.copy_watch import MAX_FOLDERS
+from meshflow.processes.runner.own_files import disk_notes
+from meshflow.protocol.dependencies import MEASURED, Dependency, Kind, Record, encode
 from tests.system.folder_idioms import FILES, WITHOUT_FILES
 from tests.system.test_project_calls import OUTDATED, call
 from tests.system.test_project_folder import HAS_COPY, MOVED, mesh, project  # noqa: F401
@@ -191,3 +193,105 @@ def test_imports_and_caches_give_no_note(project):  # noqa: F811
     project.submit(first_on_other=["use"])
     assert project.hosts_of("use") == ["other"]
     assert OWN_DISK not in project.said
+
+
+@pytest.mark.parametrize(
+    "expression",
+    [
+        "os.makedirs(HERE.parent / 'new/deep', exist_ok=True) or (HERE.parent / 'new/deep/a').write_text('a')",
+        "shell(f'mkdir -p {HERE.parent}/new/deep; printf a > {HERE.parent}/new/deep/a')",
+    ],
+    ids=["python", "program"],
+)
+def test_a_task_that_creates_a_folder_beside_the_project_moves(project, expression):  # noqa: F811
+    create(project, expression)
+    project.submit(first_on_other=["use"])
+    assert project.files()["new/deep/a"] == b"a"
+    assert "new/deep/a" not in project.files("other")
+
+
+def test_the_note_names_a_relative_path_beside_the_project(project):  # noqa: F811
+    create(project, "open('../beside.txt').read()", copy=None)
+    assert project.submit(first_on_other=["use"]) == "beside"
+    assert "'use' (../beside.txt)" in project.said
+
+
+# --- steps with files ---
+
+COMMON = {"../common/k.txt": "new", "../common/labutil.py": "K = 'new'", "../store/keep": ""}
+OLD_COMMON = {name: text.replace("new", "old") for name, text in COMMON.items()} | {"figs/keep": ""}
+IMPORT = "sys.path.insert(0, 'PARENT/common'); import labutil; result = labutil.K"
+READ = "result = open('PARENT/common/k.txt').read()"
+
+STEP = """
+    @task(queue={queue!r}, inputs=["gain.txt"], outputs=["out"])
+    def function():
+        note("step")
+        {code}
+        Path("out").write_text(result)
+
+    @workflow
+    def main():
+        if {is_script}:
+            options = dict(inputs={inputs}, outputs=["out"], queue={queue!r}, callback_init=lambda *_: note("step"))
+            ShellTask("step", "python3 s.py > out", **options)()
+        else:
+            function()
+"""
+
+
+def run_step(project, code, *, form="script", copy=OLD_COMMON, queue="task", inputs=("gain.txt",)):  # noqa: F811
+    """Returns its output. `home` is busy until `other` has tried the step."""
+    parent = project.path.rpartition("/")[0]
+    code = code.replace("PARENT", parent)
+    inputs = [each.replace("PARENT", parent) for each in inputs]
+    source = STEP.format(code=code, queue=queue, is_script=form == "script", inputs=inputs)
+    project.create(source, FILES | COMMON | {"s.py": f"import os, sys\n{code}\nprint(result, end='')"})
+    if copy:
+        project.create(source, copy, host="other")
+    project.submit(first_on_other=["step"])
+    return project.files().get("project/out", b"").decode()
+
+
+@pytest.mark.parametrize("copy", [None, OLD_COMMON], ids=["no folder", "outdated copy"])
+@pytest.mark.parametrize("code", [READ, IMPORT], ids=["file", "module"])
+@pytest.mark.parametrize("form", ["script", "function"])
+def test_a_step_that_reads_beside_the_project_moves(project, form, code, copy):  # noqa: F811
+    assert run_step(project, code, form=form, copy=copy) == "new"
+    assert MOVED in project.said
+    assert CHANGED not in project.said
+
+
+@pytest.mark.parametrize("folder", ["store", "new", "project/figs"])
+@pytest.mark.parametrize("form", ["script", "function"])
+def test_a_step_leaves_no_file_on_another_host_without_a_note(project, form, folder):  # noqa: F811
+    code = f"top = 'PARENT/{folder}'; os.makedirs(top, exist_ok=True); result = 'a'; open(top + os.sep + result, 'w')"
+    assert run_step(project, code, form=form) == "a"
+    assert f"{folder}/a" in project.files()
+    assert (f"{folder}/a" in project.files("other")) == (CHANGED in project.said)
+
+
+def test_a_step_that_cannot_move_gets_a_note(project):  # noqa: F811
+    mask = project.hosts["other"].home / "step-mask"
+    mask.write_text("own")
+    result = run_step(project, f"result = open('{mask}').read()", queue="far")
+    mask.unlink()
+    assert result == "own"
+    assert f"{OWN_DISK}: inputs on other ({mask})" in project.said
+
+
+def test_a_declared_input_beside_the_project_does_not_move_a_step(project):  # noqa: F811
+    assert run_step(project, READ, copy=COMMON, inputs=["PARENT/common/k.txt"]) == "new"
+    assert "note:" not in project.said
+
+
+def test_a_file_above_the_working_folder_is_named_and_removed(project):  # noqa: F811
+    code = "os.makedirs('../figout'); open('../figout/x.txt', 'w'); result = 'a'"
+    assert run_step(project, code, queue="far") == "a"
+    assert "../figout/x.txt" in project.said
+    assert not [*project.hosts["other"].tmp.rglob("figout")]
+
+
+def test_the_root_folder_is_no_data():
+    record = encode(Record("other", (Dependency(Kind.READ, "/", "4096 1", MEASURED),)))
+    assert disk_notes(record, [], "home") == []

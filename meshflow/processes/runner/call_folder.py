@@ -105,6 +105,7 @@ class CallFolder:
 
     def _in_stand_in(self, job: BatchJob, make_calls: _MakeCalls, guard: ProjectGuard) -> AttemptEnd:
         self._state.move_to(guard.stand_in.path)
+        guard.is_step = False
         if named := guard.first_file(self._paths_in_arguments(job)):  # Compiled code could write to a copy.
             return _returned(named)
         with suppress(NeedsProject):

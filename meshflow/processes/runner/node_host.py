@@ -10,7 +10,6 @@ from meshflow.attempts.attempt import TaskAttempt
 from meshflow.attempts.host import Body, Execution
 from meshflow.attempts.recording_host import RecordingHost
 from meshflow.dependencies.observer import observer
-from meshflow.dependencies.paths import encode_record
 from meshflow.errors import RequestFailed
 from meshflow.models import calling, task_context
 from meshflow.models.job_options import JobOptions
@@ -22,7 +21,6 @@ from meshflow.processes.runner import limited, task_folders
 from meshflow.processes.runner.node_link import NodeLink, TaskClient
 from meshflow.processes.runner.passing import ResultPassing
 from meshflow.processes.runner.reset import ProcessState
-from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.protocol.jobs import SingleJob
 from meshflow.protocol.needs import NO_NEEDS
 from meshflow.protocol.outcomes import Outcome
@@ -69,7 +67,7 @@ class NodeHost(RecordingHost, frozen=False, kw_only=True):
         self.process_state.save_path()
         if self.guard is not None and task.has_files:
             self.guard.check()
-            self.guard.is_exempt = True
+            self.guard.is_step = True
             self.guard.end()
         return task
 
@@ -78,10 +76,13 @@ class NodeHost(RecordingHost, frozen=False, kw_only=True):
         if self.settings and not attempt.task.has_files:
             body = partial(_with_settings, body, self.settings)
         guard = self.guard
-        if guard is not None and (environments := attempt.project_environments):
-            _need_project(guard, environments[0])
-        if guard is None or guard.is_exempt:
+        if guard is None:
             return RecordingHost.execute(self, attempt, data, body)
+        if environments := attempt.project_environments:
+            guard.note_environment(environments[0])
+            guard.check()
+        if guard.is_step:
+            return RecordingHost.execute(self, attempt, data, partial(guard.call_step, body))
         execution = RecordingHost.execute(self, attempt, data, partial(guard.call, body))
         return replace(execution, record=guard.checked_record(execution.record)) if execution.record else execution
 
@@ -134,11 +135,3 @@ def _with_settings(body: Callable[[], T], settings: Mapping[str, str]) -> T:
         for package, path in settings.items():
             if package in sys.modules:
                 observer.record_read(path)
-
-
-def _need_project(guard: "ProjectGuard", key: str) -> None:
-    """Raises NeedsProject: a step is about to use this part of the project, which no server can send."""
-    guard.is_exempt = False
-    guard.note_record(encode_record([Dependency(Kind.READ, f"{guard.stand_in.path}/{key}")]))
-    guard.is_exempt = True
-    guard.check()

@@ -22,7 +22,12 @@ _DOWNLOADS = ("nltk_data", "scikit_learn_data", "tensorflow_datasets", "seaborn-
 _LIBRARIES = ("R", "perl5", "snap", "miniconda3", "anaconda3", "miniforge3", "micromamba")
 _SEARCH_PATHS = ("PATH", "LD_LIBRARY_PATH", "R_LIBS", "R_LIBS_USER")
 _OF_PACKAGES = ("HF_HOME", "TORCH_HOME", "KERAS_HOME", "NLTK_DATA", "TFDS_DATA_DIR", "CUDA_HOME", "JAVA_HOME")
-_CODE = (".py", ".so")
+_MODULE = ".py"
+_CODE = (_MODULE, ".so")
+_COMMON = (*_OF_SYSTEM, "/var/tmp", "/dev/shm", "/home", "/mnt", "/media", "/srv")
+"""A project in one of these folders has nothing to do with the other names there."""
+_MODULE_FOLDERS = tuple(sys.path)
+"""Those of the node. A folder that a task adds later is the user's."""
 _DATA_DISKS = ("data", "scratch", "work", "project", "projects", "nfs", "gpfs", "lustre")
 """A missing path may be a mere word, such as `/b/d` for `sed`. It counts if it begins with one of these folders, or
 with one that this host has."""
@@ -42,6 +47,16 @@ def is_own_data(path: str, top: str) -> bool:
     return not is_program and file_systems.is_local(path)
 
 
+def is_own_code(path: str, top: str) -> bool:
+    """The same for a file of Python."""
+    return path.endswith(_MODULE) and is_own_data(path.removesuffix(_MODULE), top)
+
+
+def is_common_folder(folder: str) -> bool:
+    """Whether it belongs to the system, or holds the files of everybody."""
+    return folder in _COMMON
+
+
 @lru_cache(maxsize=256)
 def _is_local_folder(folder: str) -> bool:
     """It spares a shared disk a request for each file."""
@@ -57,7 +72,7 @@ def _without_data(top: str) -> tuple[str, ...]:
         tempfile.gettempdir(),
         *(f"{folder}/{name}" for folder in (top, home) for name in (*_DOWNLOADS, *_LIBRARIES)),
         *(os.environ.get(name, "") for name in _OF_PACKAGES),
-        *(sys.prefix, sys.base_prefix, *sys.path, *searched),
+        *(sys.prefix, sys.base_prefix, *_MODULE_FOLDERS, *searched),
         *(each.removesuffix("/bin") for each in searched),
     ]
     starts = [os.path.join(each, "") for each in folders if isinstance(each, str) and each.startswith("/")]
@@ -101,12 +116,12 @@ def _is_own(path: str, home: str) -> bool:
 def _used_paths(record: bytes) -> Iterable[Dependency]:
     bound = run_folders.active
     used = filter(run_folders.is_used_path, decode(record).dependencies)
-    return used if bound is None else (each for each in used if not bound.binds(each.name))
+    return used if bound is None else (each for each in used if not (bound.binds(each.name) or bound.link_for(each)))
 
 
 def _matters(used: Dependency) -> bool:
     """Whether another host could give another result. A folder matters only by its files."""
-    if used.kind is Kind.LINK or used.state == FOLDER:
+    if used.kind is Kind.LINK or used.state == FOLDER or used.name == "/":
         return False
     if used.state != ABSENT or used.kind not in (Kind.READ, Kind.EXISTS):
         return True

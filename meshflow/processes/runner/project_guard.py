@@ -6,17 +6,18 @@ Invariants:
 """
 
 import os
+import posix
 import re
 import sys
 import tempfile
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from types import FrameType
 from typing import Any, TypeVar
 
-from meshflow.dependencies import frames
+from meshflow.dependencies import frames, interim
 from meshflow.dependencies.observer import observer
 from meshflow.dependencies.paths import absolute_path, dependency_name, encode_record
 from meshflow.dependencies.recording import Recording
@@ -24,11 +25,14 @@ from meshflow.errors import MeshflowError
 from meshflow.processes.runner import termination
 from meshflow.processes.runner.folder_note import NO_RELATIVE_FILE, missing_paths
 from meshflow.processes.runner.host_copy import HostCopy
-from meshflow.processes.runner.own_files import is_own_data, place_note
+from meshflow.processes.runner.own_files import is_common_folder, is_own_code, is_own_data, place_note
 from meshflow.processes.runner.stand_in import StandIn
-from meshflow.protocol.dependencies import Dependency, Kind, decode
+from meshflow.processes.runner.step_paths import CHANGES, is_provided, written_paths
+from meshflow.protocol.dependencies import FOLDER, Dependency, Kind, decode
 from meshflow.protocol.outcomes import Cause, Note, Outcome, Topic
 from meshflow.protocol.project import READ_ON_IMPORT, Project
+from meshflow.sources import importer
+from meshflow.volumes import run_folders
 
 T = TypeVar("T")
 
@@ -75,9 +79,10 @@ class ProjectGuard:
         self._has_listed = False
         self._event_count = 0
         self._recording = Recording()
+        self._search_path: list[str] = []
         self._pid = os.getpid()
-        self.is_exempt = False
-        """Whether the loaded task works in a folder of its own, and so has other checks (`task_folders.py`)."""
+        self.is_step = False
+        """Whether the loaded task works in a folder of its own, so that only absolute paths matter."""
         sys.addaudithook(self._on_event)
         threading.Thread(target=self._poll, name="meshflow-project", daemon=True).start()
 
@@ -96,7 +101,7 @@ class ProjectGuard:
         self.stand_in.forget_lookups()
         with observer.paused():
             self._copy.begin()
-        self.is_exempt = False
+        self.is_step = False
         self._is_watching = True
         self._has_listed = False
         self._event_count = 0
@@ -118,7 +123,7 @@ class ProjectGuard:
 
     def use(self) -> str:
         """What the attempt has used of the project, for people; empty: nothing."""
-        if self._found or not self._is_watching:
+        if self._found or self.is_step or not self._is_watching:
             return self._found
         self._is_watching = False
         with observer.paused():
@@ -126,43 +131,87 @@ class ProjectGuard:
             self._event_count += len(events)
             in_stand_in = self.stand_in.use()
             named = next(self._project_files(events), "") if events else ""
-            self._found = self._found or named or in_stand_in or ("" if in_stand_in is None else _UNNAMED)
+            unnamed = "" if in_stand_in is None else self._loaded_setting() or _UNNAMED
+            self._found = self._found or named or in_stand_in or unnamed
             self._look_at_copy(is_cause=not self._found)
         self._is_watching = True
-        for name, package in self._settings.items():
-            if package in sys.modules:  # It may have been imported in advance, in another folder.
-                self._found = self._found or name
+        self._found = self._found or self._loaded_setting()
         return self._found
+
+    def _loaded_setting(self) -> str:
+        """The file of a package that is loaded. It may have been imported in advance, in another folder."""
+        return next((name for name, package in self._settings.items() if package in sys.modules), "")
 
     def call(self, body: Callable[[], T]) -> T:
         """Run the task. The observer looks at the task's constants afterwards, which is no use of the stand-in."""
         if self._copy.is_blind:
             self._found = _UNWATCHED
             raise NeedsProject
+        self._search_path = sys.path.copy()
         try:
             return body()
         finally:
+            self._note_search_path()
             self.use()
             self.end()
 
+    def call_step(self, body: Callable[[], T]) -> T:
+        """Run a task that `is_step`. It publishes no output after a use."""
+        self._search_path = sys.path.copy()
+        self._is_watching = True
+        run_folders.check_own_disk = self._check_step
+        try:
+            return body()
+        except (Exception, NeedsProject):
+            self._note_step(interim.dependencies_so_far())
+            raise
+        finally:
+            run_folders.check_own_disk = None
+            self.end()
+
+    def _check_step(self, used: Sequence[Dependency]) -> None:
+        self._note_step(used)
+        self.check()
+
+    def _note_step(self, used: Sequence[Dependency]) -> None:
+        self._note_search_path()
+        with observer.paused():
+            paths = [*filter(run_folders.is_used_path, used)]
+            own = [each for each in paths if self._is_of_project(each)]
+            self._changed_in_copy |= dict.fromkeys(written_paths(own))
+            written = [Dependency(Kind.WROTE, path) for path in self._changed_in_copy]
+            self._found = self._found or next(self._project_files([*written, *paths]), "")
+
+    def _note_search_path(self) -> None:
+        """An import leaves no event if the host lacks the module."""
+        if sys.path != self._search_path:
+            added = [each for each in sys.path if isinstance(each, str) and each not in self._search_path]
+            with observer.paused():
+                events = [_as_event(os.path.normpath(each)) for each in added]
+                beside = [each for each in events if self._is_outside(each) and not _is_submitted(each.name)]
+                self._found = self._found or next(self._project_files(beside), "")
+
+    def note_environment(self, key: str) -> None:
+        """A step is about to use this part of the project, which no server can send."""
+        with observer.paused():
+            if self._has_name(key):
+                self._found = self._found or key
+
     def note_record(self, record: bytes) -> None:
         """The attempt has this record, or has found an earlier result with it."""
-        if self.is_exempt:
-            return
         with observer.paused():
             self._found = self._found or next(self._project_files(decode(record).dependencies), "")
 
     def note_failure(self, text: str) -> None:
         """The attempt has failed with this `foreign_text`. Compiled code may have missed a file that is newer than
         the submission, or that it has got by an absolute path."""
-        if self.is_exempt:
-            return
-        words = missing_paths(text)
+        words = [] if self.is_step else missing_paths(text)
         paths = [os.path.normpath(f"{self.stand_in.path}/{word}") for word in words]
         absolute = [word.rstrip(".:") for word in _WORD.findall(text) if word.startswith(self._roots + self._parents)]
         with observer.paused():
-            self._found = self._found or self.first_file([*absolute, *paths])
-        if NO_RELATIVE_FILE.match(text):  # The project's host has the last word on the error.
+            new = (os.path.relpath(path, self.project.path) for path in absolute if self._may_be_new(path))
+            self._found = self._found or self.first_file([*absolute, *paths]) or next(new, "")
+        if NO_RELATIVE_FILE.match(text) and not self.is_step:  # The project's host has the last word on the error.
             self._found = self._found or next(iter(words), _UNNAMED)
 
     def first_file(self, paths: Iterable[str]) -> str:
@@ -218,24 +267,65 @@ class ProjectGuard:
         """Those among the paths of these events, relative to the project. Other paths in the stand-in are scratch
         files, or are missing in the project too."""
         start = f"{self.stand_in.path}/"
-        for each in events:
-            if each.name == self.stand_in.path and each.kind is Kind.LISTED:
-                yield "the list of its files"
+        above = f"{os.path.dirname(self.stand_in.path)}/"
+        for each in filter(self._moves_step, events) if self.is_step else events:
+            if each.name == self.stand_in.path:
+                if each.kind is Kind.LISTED:
+                    yield "the list of its files"
             elif each.name.startswith(start):
                 name = each.name.removeprefix(start)
                 if name not in READ_ON_IMPORT and self._has_name(name):
                     yield name
-            elif self._is_in_project(each) if f"{each.name}/".startswith(self._roots) else self._is_beside(each):
+            elif each.name.startswith(above):
+                if each.name.removeprefix(above).partition("/")[0] in self._parent_names:
+                    yield os.path.relpath(each.name, self.stand_in.path)
+            elif self._is_of_project(each):
                 yield each.name if each.name == self.project.path else os.path.relpath(each.name, self.project.path)
+
+    def _is_of_project(self, event: Dependency) -> bool:
+        """Whether an absolute path is in or beside the project."""
+        return self._is_beside(event) if self._is_outside(event) else self._is_in_project(event)
+
+    def _is_outside(self, event: Dependency) -> bool:
+        return not f"{event.name}/".startswith(self._roots)
+
+    def _moves_step(self, event: Dependency) -> bool:
+        if not f"{event.name}/".startswith(self._roots + self._parents) or not run_folders.is_used_path(event):
+            return False
+        if event.kind is Kind.LINK or (event.state == FOLDER and event.kind is not Kind.WROTE):
+            return False
+        return event.kind in CHANGES or not is_provided(event, self._recording)
 
     def _is_beside(self, event: Dependency) -> bool:
         """Whether an absolute path is the same as `../name`, and leads to other data than on the project's host."""
         path = event.name
         if not path.startswith(self._parents) or event.kind in (Kind.CWD, Kind.LINK):
             return False
-        parent = next(each for each in self._parents if path.startswith(each))
-        name = path.removeprefix(parent).partition("/")[0]
-        return name in self._parent_names and is_own_data(path, parent.removesuffix("/")) and not self._sees(path)
+        parent, name = self._split(path)
+        if name in self._parent_names:
+            return self._is_own(path, parent)
+        if event.kind not in CHANGES:
+            return False
+        is_at_top = path == f"{parent}/{name}" and not is_common_folder(parent)
+        return self._is_own(path, parent) if is_at_top else self._may_be_new(path)
+
+    def _may_be_new(self, path: str) -> bool:
+        """Whether it is below a name beside the project that this host lacks, and that a task may have created."""
+        if not path.startswith(self._parents) or f"{path}/".startswith(self._roots):
+            return False
+        parent, name = self._split(path)
+        if name in self._parent_names or is_common_folder(parent) or posix.access(f"{parent}/{name}", os.F_OK):
+            return False
+        return self._is_own(path, parent)
+
+    def _split(self, path: str) -> tuple[str, str]:
+        """The parent of the project with which a path begins, and the next name."""
+        start = next(each for each in self._parents if path.startswith(each))
+        return start.removesuffix("/"), path.removeprefix(start).partition("/")[0]
+
+    def _is_own(self, path: str, parent: str) -> bool:
+        is_own = is_own_data(path, parent) or (is_own_code(path, parent) and not _is_submitted(path))
+        return is_own and not self._sees(path)
 
     def _sees(self, path: str) -> bool:
         """Whether it is in a folder of the project that this host sees."""
@@ -275,7 +365,9 @@ class ProjectGuard:
         """A task may wait for a file, or compute for hours after it has missed one."""
         while not self.stand_in.is_removed:
             time.sleep(_POLL_S)
-            if self._is_watching and (self._found or self.stand_in.has_lookups() or self._copy.has_uses()):
+            if not self._is_watching or self.is_step:
+                continue
+            if self._found or self.stand_in.has_lookups() or self._copy.has_uses():
                 termination.run_in_main_thread(self._interrupt)
 
     def _interrupt(self) -> None:
@@ -300,9 +392,10 @@ class ProjectGuard:
 
     def _use_by(self, event: str, arguments: tuple[Any, ...], frame: FrameType) -> str:
         if event in _PROGRAMS or event == "os.fork":
-            self.update_names()
+            if not self.is_step:
+                self.update_names()
             words = _WORD.findall(_text_of(arguments[_PROGRAMS[event] :][:2])) if arguments else ()
-            events = [_as_event(word) for word in words if word.startswith("/")]
+            events = self._of_program([_as_event(word) for word in words if word.startswith("/")])
         elif frames.is_observed(frame):
             is_write = event not in _READS and (event != "open" or bool(arguments[2] & _WRITE_FLAGS))
             paths = [each for each in arguments[: 2 if event in _MOVES else 1] if not isinstance(each, int | None)]
@@ -313,6 +406,19 @@ class ProjectGuard:
         else:
             return ""
         return next(self._project_files(events), "")
+
+    def _of_program(self, words: list[Dependency]) -> list[Dependency]:
+        """The events for a program with these paths in its command. It may create those that no host has. A step
+        may read the project, because its server compares such files."""
+        beside = [*filter(self._is_outside, [*words, *map(_as_event, self._recording.named_paths)])]
+        new = [each for each in beside if self._may_be_new(each.name) and not is_provided(each, self._recording)]
+        return [*(() if self.is_step else words), *beside, *(each._replace(kind=Kind.WROTE) for each in new)]
+
+
+def _is_submitted(path: str) -> bool:
+    """Whether the code at this path comes from the snapshot."""
+    roots = () if importer.active is None else importer.active.origin.roots
+    return any(f"{path}/".startswith(f"{root}/") for root in roots)
 
 
 def roots_of(unseen: Iterable[str]) -> tuple[str, ...]:

@@ -155,9 +155,9 @@ class StartFolder:
         folders = [os.fsdecode(each.path) for each in self.project.folders]
         is_in_node_folder = self.guard is None and not self.project_path
         notes = copy_notes(record, folders) if is_in_node_folder else []
-        if is_staged or ended.state is State.FAILED:
+        if ended.state is State.FAILED:
             return notes
-        if is_in_node_folder and may_have(record, Kind.CWD):  # Relative paths have a note of their own.
+        if is_in_node_folder and not is_staged and may_have(record, Kind.CWD):  # Relative paths have their own note.
             folders.append(self.node_folder)
         return notes + disk_notes(record, folders, self.project.folders[0].host)
 
