@@ -241,7 +241,7 @@ def retain_on_failure(
     task: str, folder: str | Path, is_input: Callable[[Path], bool] = lambda _: False, inner: str = ""
 ) -> Iterator[None]:
     """If the block fails, keep what the task has written to its working folder, and say where: in the error, or else
-    in the output of the task, which is all that remains of a task that is killed. The task works in the tree `inner`."""
+    in the output of the task, which is all that remains of a task that is killed. It works in the tree `inner`."""
     try:
         yield
     except BaseException as exc:

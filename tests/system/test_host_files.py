@@ -6,7 +6,7 @@ import pytest
 
 from meshflow.processes.runner.copy_watch import MAX_FOLDERS
 from meshflow.processes.runner.own_files import disk_notes
-from meshflow.protocol.dependencies import MEASURED, Dependency, Kind, Record, encode
+from meshflow.protocol.dependencies import Dependency, Kind, Record, encode
 from tests.system.folder_idioms import FILES, WITHOUT_FILES
 from tests.system.test_project_calls import OUTDATED, call
 from tests.system.test_project_folder import HAS_COPY, MOVED, mesh, project  # noqa: F401
@@ -293,5 +293,5 @@ def test_a_file_above_the_working_folder_is_named_and_removed(project):  # noqa:
 
 
 def test_the_root_folder_is_no_data():
-    record = encode(Record("other", (Dependency(Kind.READ, "/", "4096 1", MEASURED),)))
+    record = encode(Record("other", (Dependency(Kind.LISTED, "/", "home"),)))
     assert disk_notes(record, [], "home") == []
