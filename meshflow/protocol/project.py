@@ -10,6 +10,9 @@ from meshflow.protocol.structs import Struct
 READ_ON_IMPORT = {"matplotlibrc": "matplotlib", ".numba_config.yaml": "numba"}
 """Files in the current folder that a package reads when it is imported, each with that package."""
 
+LEVELS_ABOVE = 4
+"""The number of folders above a project whose names other hosts know."""
+
 
 class ProjectHost(NamedTuple):
     """What owners know of a project."""
@@ -32,6 +35,8 @@ class Project(Struct, tag=245):
     """The same for the folder above it."""
     aliases: tuple[FolderIdentity, ...] = ()
     """Other paths to its files: those of the first folder through a link, and the targets of the links in it."""
+    outer_names: tuple[tuple[bytes, ...], ...] = ()
+    """As `parent_names`, for the folders above the parent, from the innermost."""
 
     @property
     def path(self) -> str:

@@ -5,9 +5,10 @@ import socket
 from collections.abc import Iterator
 from contextlib import suppress
 from itertools import islice
+from pathlib import PurePath
 
 from meshflow.protocol.folders import FolderIdentity
-from meshflow.protocol.project import READ_ON_IMPORT, Project
+from meshflow.protocol.project import LEVELS_ABOVE, READ_ON_IMPORT, Project
 from meshflow.protocol.structs import replace
 from meshflow.system.platforms import IS_LINUX
 
@@ -34,7 +35,8 @@ def project_at(folder: str, script_folder: str, queues: tuple[str, ...], max_nam
         folders=(start, of_script) if of_script else (start,),
         queues=queues,
         names=tuple(sorted({*(entry.name for entry in entries[:max_names]), *settings})),
-        parent_names=tuple(sorted(entry.name for entry in _entries_of(os.path.dirname(folder), _MAX_PARENT_NAMES))),
+        parent_names=_names_above(os.path.dirname(folder)),
+        outer_names=tuple(map(_names_above, PurePath(folder).parents[1:LEVELS_ABOVE])),
     )
     return with_aliases(project, [*_logical_paths(folder), *_outer_targets(links, folder)])
 
@@ -45,6 +47,10 @@ def with_aliases(project: Project, paths: list[str]) -> Project:
     new = [path for path in dict.fromkeys(paths) if path not in known][: _MAX_ALIASES - len(known)]
     found = [_identity_of(path) or FolderIdentity(os.fsencode(path), socket.gethostname()) for path in new]
     return replace(project, aliases=(*project.aliases, *found))
+
+
+def _names_above(folder: str | PurePath) -> tuple[bytes, ...]:
+    return tuple(sorted(entry.name for entry in _entries_of(str(folder), _MAX_PARENT_NAMES)))
 
 
 def _logical_paths(folder: str) -> Iterator[str]:

@@ -491,3 +491,22 @@ def test_a_task_that_only_a_host_with_a_copy_may_run_names_its_inputs_and_output
     assert project.submit() == "0"
     used = f"inputs on other ({project.path}/gain.txt) and outputs on other ({project.path}/model.bin)"
     assert f"own copy of the project, which may be outdated, instead of your files: {used};" in project.said
+
+
+@pytest.mark.parametrize(
+    "body", ["len(glob.glob('../../far-{name}/*'))", "int(shell('test -e ../../far-{name}/a; echo $?')) + 1"]
+)
+def test_data_two_folders_up_moves_a_task(project, body):
+    source = f"""
+    @task
+    def look():
+        note("look")
+        return {body.format(name=project.name)}
+
+    @workflow
+    def main():
+        return look()
+    """
+    project.create(source, FILES | {f"../../far-{project.name}/a": ""})
+    assert project.submit(first_on_other=["look"]) == 1
+    assert project.hosts_of("look") == ["other", "home"]

@@ -93,6 +93,7 @@ class ProjectGuard:
         self.stand_in.add(names)
         self._parent_names = {*map(os.fsdecode, project.parent_names)}
         self.stand_in.add_to_parent(self._parent_names)
+        self.stand_in.add_above(map(os.fsdecode, names) for names in project.outer_names)
         self._list_project = list_project
         self._settings = {name: package for name, package in READ_ON_IMPORT.items() if name in names}
 

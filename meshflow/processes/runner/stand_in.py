@@ -12,11 +12,12 @@ import tempfile
 from collections.abc import Iterable
 from contextlib import suppress
 
+from meshflow.protocol.project import LEVELS_ABOVE
 from meshflow.system.folder_identity import own_view
 
 _PREFIX = "meshflow-project-"
 _LOOP = "loop"
-_PARENT = "parent"
+_PARENT = "meshflow-parent"
 
 _stat = posix.stat
 """That of `os` is observed."""
@@ -28,14 +29,19 @@ class StandIn:
     def __init__(self, name: str, names: Iterable[str], parent_names: Iterable[str]) -> None:
         self.root = _new_root()
         self._loop = f"{self.root}/{_LOOP}"
-        self._parent = f"{self.root}/{_PARENT}"
+        self._parent = self.root + f"/{_PARENT}" * LEVELS_ABOVE
         self.path = f"{self._parent}/{name or 'root'}"
         self.names: set[str] = set()
         self.is_removed = False
         os.makedirs(self.path)
-        self._parent_names = {os.path.basename(self.path)}
-        _reset_times(self._parent)
-        _reset_times(self.path)
+        self._folders = {self.path: self.names}
+        """The stand-in and the folders above it, each with its known names."""
+        folder = self.path
+        for _ in range(LEVELS_ABOVE):
+            folder, inner = os.path.split(folder)
+            self._folders[folder] = {inner}
+        for folder in self._folders:
+            _reset_times(folder)
         self.add(names)
         self.add_to_parent(parent_names)
 
@@ -45,7 +51,12 @@ class StandIn:
 
     def add_to_parent(self, names: Iterable[str]) -> None:
         """The same for the folder above the project."""
-        self._link(self._parent, self._parent_names, names)
+        self._link(self._parent, self._folders[self._parent], names)
+
+    def add_above(self, levels: Iterable[Iterable[str]]) -> None:
+        """The same for the folders above that one, from the innermost."""
+        for folder, names in zip([*self._folders][2:], levels, strict=False):
+            self._link(folder, self._folders[folder], names)
 
     def _link(self, folder: str, known: set[str], names: Iterable[str]) -> None:
         new = {*names} - known
@@ -64,7 +75,7 @@ class StandIn:
         if self.has_lookups():
             return ""
         try:
-            for folder, known in ((self.path, self.names), (self._parent, self._parent_names)):
+            for folder, known in self._folders.items():
                 status = _stat(folder)
                 if status.st_atime_ns:
                     return ""
@@ -77,7 +88,7 @@ class StandIn:
     def _changed_entry(self, folder: str, known: set[str]) -> str:
         """A scratch file that is gone again does not count. A link that was replaced or removed does."""
         with os.scandir(folder) as entries:
-            found = {entry.name: entry.is_symlink() or entry.path == self.path for entry in entries}
+            found = {entry.name: entry.is_symlink() or entry.path in self._folders for entry in entries}
         changed = sorted({name for name, is_own in found.items() if not is_own} | (found.keys() ^ known))
         os.utime(folder, ns=(0, 1 if changed else 0))
         return changed[0] if changed else ""

@@ -12,6 +12,7 @@ from meshflow.processes.runner.stand_in import StandIn
 @pytest.fixture
 def stand_in():
     folder = StandIn("project", ["data", "gain.txt", "with space"], ["project", "beside.txt"])
+    folder.add_above([["data"], [], ["archive"]])
     yield folder
     folder.remove()
 
@@ -33,6 +34,9 @@ def use_by(command, stand_in):
         "echo 1 >> data/log.txt",
         "echo *",
         "echo ../*",
+        "test -e ../../data/x.csv",
+        "echo ../../../*",
+        "ls ../../../../archive",
         "cd data",
         "rm -rf $PWD",
     ],
@@ -43,7 +47,13 @@ def test_a_use_is_noticed(stand_in, command):
 
 @pytest.mark.parametrize(
     ("command", "name"),
-    [("echo 1 > new.txt", "new.txt"), ("mkdir out", "out"), ("touch ../up.txt", "../up.txt"), ("mv data old", "data")],
+    [
+        ("echo 1 > new.txt", "new.txt"),
+        ("mkdir out", "out"),
+        ("touch ../up.txt", "../up.txt"),
+        ("mv data old", "data"),
+        ("mkdir ../../out", "../../out"),
+    ],
 )
 def test_a_changed_entry_is_named(stand_in, command, name):
     assert use_by(command, stand_in) == name
