@@ -5,6 +5,7 @@ import socket
 from collections.abc import Sequence
 
 from meshflow.dependencies.observer import observer
+from meshflow.processes.runner.own_files import is_own_data
 from meshflow.protocol.dependencies import ABSENT, INCIDENTAL, Dependency, Kind, decode
 from meshflow.volumes import run_folders
 from meshflow.volumes.errors import VolumeFailed
@@ -46,7 +47,8 @@ class ReadCheck:
         self._check_unbound(needed)
 
     def _compare_with_servers(self, used: Sequence[Dependency]) -> None:
-        """Outside the bound folders, hosts may differ, but this host must not lack what the project's host has."""
+        """Outside the bound folders, hosts may differ, but this host must not lack what the project's host has, nor
+        have another version of the user's data."""
         if self._bound is None:
             return
         links = filter(None, map(self._bound.link, self._project))
@@ -54,11 +56,18 @@ class ReadCheck:
         for each in used:
             is_empty = each.state == ABSENT or (each.kind is Kind.LISTED and not each.state)
             link = self._bound.link_for(each) or (project_link if is_empty else None)
+            if link is None and project_link is not None and self._is_own_data(each.name):
+                link = project_link if project_link.state_of(each) not in ("", ABSENT) else None
             if link is not None and link.state_of(each) != each.state:
                 raise VolumeFailed(
                     f"the script uses {each.name}, which is missing or different on {socket.gethostname()}, so the "
                     f"script must be loaded on {link.folder.server}"
                 )
+
+    def _is_own_data(self, path: str) -> bool:
+        parent = os.path.dirname(self._folder)
+        with observer.paused():
+            return is_own_data(path, parent if path.startswith(f"{parent}/") else "/")
 
     def _check_unbound(self, used: Sequence[Dependency]) -> None:
         for folder in self._missing:

@@ -270,6 +270,7 @@ def flow():
     "samples",
     [
         "''.join(p.name for p in Path('/tmp/outside').glob('*'))",
+        "Path('/tmp/beside/version').read_text()",
         "(Path(__file__).parent / 'data/new').read_text()",
         "''.join(p.name for p in Path().glob('data/*'))",
         "'new'",
@@ -292,7 +293,8 @@ def busy():
     ShellTask("busy", command, queue="near").map([dict(n=1), dict(n=2)])
 """
     project.write({"flow.py": flow, "busy.py": HEAD + busy, "data/new": "new", "../outside/new": ""})
-    project.write({"data/new": "old", "data/old": ""}, "other")
+    project.write({"../beside/version": "new"})
+    project.write({"data/new": "old", "data/old": "", "../beside/version": "old"}, "other")
     for host in project.hosts.values():
         (host.tmp / "a.arrived").touch()
 
