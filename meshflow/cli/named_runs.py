@@ -3,6 +3,7 @@
 Invariant: a command names the folder of another project's run, unless it was given the id and only reads the run.
 """
 
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, cast
 
@@ -41,7 +42,7 @@ def run_to_change(client: "Client", reference: str) -> RunRecord:
     run = _find_anywhere(client, reference)
     if run.session is not client:
         raise UsageError(f"run {run.id} is {FORMER}, so it can only be read; start its workflow anew")
-    _note_other_project(run.record)
+    _note_other_project(run.record, enclosing_folders()[:1])
     return run.record
 
 
@@ -110,6 +111,6 @@ def _find(client: "Client", reference: str, own: ProjectRun | None) -> RunRecord
     return with_known_folders(client, [record])[0]
 
 
-def _note_other_project(record: RunRecord) -> None:
-    if record.folders and record.folders[0] not in enclosing_folders():
+def _note_other_project(record: RunRecord, own_folders: Sequence[str] = ()) -> None:
+    if record.folders and record.folders[0] not in (own_folders or enclosing_folders()):
         hint(one_line(f"note: run {record.run} ({record.name}) was started in another folder: {record.folders[0]}"))

@@ -104,6 +104,13 @@ def test_retry_by_id_names_other_project(run, submit, mesh, tmp_path):
     assert f"{tmp_path}/paper" in run("retry", other, "--dry-run").stderr
 
 
+def test_retry_names_the_folder_of_a_run_above_this_one(run, submit, mesh, tmp_path, monkeypatch):
+    mesh.store.perform([UpdateRun(submit("thesis"), 0, State.FAILED)])
+    assert "another folder" not in run("retry", "--dry-run").stderr
+    enter(tmp_path / "thesis/new", monkeypatch)
+    assert f"another folder: {tmp_path}/thesis" in run("retry", "--dry-run").stderr
+
+
 def test_cancel_by_name_leaves_other_projects_alone(run, submit, mesh):
     ids = [submit("paper"), submit("thesis"), submit("thesis")]
     result = run("cancel", "flow")
