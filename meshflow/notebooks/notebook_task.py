@@ -191,7 +191,10 @@ class NotebookTask(Step):
         vars(self).pop("_start_folder", None)
         folder = os.path.dirname(self._submitted_notebook)
         declared = [text for name in (*self._inputs, *self._outputs) for text in name.patterns(values)]
-        if folder and start_folder.is_written_for(folder, mentions, declared, self._submitted_scripts().project):
+        if not folder:
+            return
+        moves_up = not self.has_files and start_folder.moves_up(text for text, _ in self._submitted_cells or ())
+        if moves_up or start_folder.is_written_for(folder, mentions, declared, self._submitted_scripts().project):
             self._start_folder = folder
 
     def _located_mentions(self, mentions: "Mentions") -> "Mentions":

@@ -4,6 +4,7 @@ notebook whose paths are written for Jupyter, such as `../data/x.csv`, starts in
 import glob
 import os
 import posixpath
+import re
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
@@ -11,6 +12,13 @@ from meshflow.dependencies.mentions import Mentions
 from meshflow.dependencies.scripts import SUFFIXES
 from meshflow.volumes.keys import is_outside
 from meshflow.volumes.patterns import Pattern
+
+_MOVES_UP = re.compile(r"""^\s*(?:%cd\s+['"]?\.\.|[\w.]*chdir\((?:['"]\.\.|.*(?:parent|dirname)))""", re.MULTILINE)
+
+
+def moves_up(cells: Iterable[str]) -> bool:
+    """Whether a notebook with these code cells leaves its folder by itself."""
+    return any(map(_MOVES_UP.search, cells))
 
 
 def is_written_for(folder: str, mentions: Mentions, declared: Sequence[str], project: str) -> bool:

@@ -30,7 +30,7 @@ _BUILDERS = ("uv", "poetry", "pdm", "hatch")
 """These install the package of the project before they run a command."""
 
 _is_no_setting = re.compile(
-    r"\.(?:git.*|hg.*|DS_Store|_.*|#.*|nfs.*|coverage|RData|dockerignore|editorconfig|pre-commit.*|envrc|meshflow.*)"
+    r"\.(?:git.*|hg.*|DS_Store|_.*|[#~].*|nfs.*|coverage|RData|dockerignore|editorconfig|pre-commit.*|envrc|meshflow.*)"
     r"|.*(?:history|~|\.(?:sw.|lock|log|pid|tmp|bak|done))"
 ).fullmatch
 

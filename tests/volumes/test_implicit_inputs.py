@@ -165,6 +165,7 @@ def test_a_change_repeats_the_steps_that_use_the_file(client: Client, top: Path,
     last = completed(run(client, top, *(step(name, COMMANDS[name]) for name in names), *tools))
     for name, text, repeated in [
         (".gitignore", "other", set()),
+        (".~lock.samples.csv#", "open in LibreOffice", set()),
         ("settings.ini", "[other]", {"py_ini"}),
         ("include.txt", "", {"py_absent"}),
         ("data/c.csv", "", {"py_pattern"}),
@@ -437,10 +438,15 @@ def test_a_notebook_that_climbs_starts_in_its_own_folder(client: Client, top: Pa
     assert outputs(top) == {"up": b"1\nb\n", "top": b"1\n"}
 
 
-def test_a_notebook_without_files_does_so_too(client: Client, top: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(
+    ("move", "start"), [("", "../"), ("os.chdir('..')", ""), ("%cd ..", ""), ("os.chdir(Path.cwd().parent)", "")]
+)
+def test_a_notebook_without_files_does_so_too(
+    client: Client, top: Path, monkeypatch: pytest.MonkeyPatch, move: str, start: str
+) -> None:
     pytest.importorskip("nbclient")
     monkeypatch.chdir(top)
-    cell = CELL | {"source": "import glob\ncount = len(glob.glob('../data/*.csv'))"}
+    cell = CELL | {"source": f"{IMPORTS}{move}\ncount = len(glob.glob('{start}data/*.csv'))"}
     write(top, {"notebooks/up.ipynb": json.dumps(NOTEBOOK | {"cells": [cell]})})
     done = completed(run(client, top, "return NotebookTask('up', 'notebooks/up.ipynb', results=['count'])()"))
     assert done.result()["count"] == 2
