@@ -5,7 +5,6 @@ import socket
 from collections.abc import Sequence
 
 from meshflow.dependencies.observer import observer
-from meshflow.processes.runner.own_files import is_own_data
 from meshflow.protocol.dependencies import ABSENT, INCIDENTAL, Dependency, Kind, decode
 from meshflow.volumes import run_folders
 from meshflow.volumes.errors import VolumeFailed
@@ -65,6 +64,8 @@ class ReadCheck:
                 )
 
     def _is_own_data(self, path: str) -> bool:
+        from meshflow.processes.runner.own_files import is_own_data  # Windows cannot import it.
+
         parent = os.path.dirname(self._folder)
         with observer.paused():
             return is_own_data(path, parent if path.startswith(f"{parent}/") else "/")

@@ -49,8 +49,8 @@ def on_open(recording: Recording, frame: FrameType | None, path: object, mode: o
         or (frames.module_of(frame) == "shutil" and not mode)
     ):
         return
-    if not flags & (os.O_WRONLY | os.O_CREAT):
-        _note_step_lookup(recording, path)
+    if recording.is_in_step:
+        _note_step_lookup(recording, path, is_written=bool(flags & (os.O_WRONLY | os.O_CREAT)))
     if absolute := _absolute(recording, path):
         if flags & os.O_APPEND and not flags & os.O_RDWR:
             recording.add(Kind.APPENDED, absolute)
@@ -129,7 +129,7 @@ def on_status(recording: Recording, frame: FrameType | None, path: object) -> No
     elif function in _EXISTS and frames.is_observed(frame):
         caller = next((each for each in frames.stack(frame) if each.f_code.co_name not in _EXISTS), frame)
         purpose = caller.f_code.co_name if frames.is_standard(caller) else ""
-        if purpose not in _INCIDENTAL_CALLERS:
+        if recording.is_in_step and purpose not in _INCIDENTAL_CALLERS:
             _note_step_lookup(recording, path)
         if purpose not in _INCIDENTAL_CALLERS and (absolute := _absolute(recording, path)):
             kind = states.kind_of(states.status_of(absolute))
@@ -352,11 +352,11 @@ def _current_folder(detail: str = "") -> list[Dependency]:
     return [Dependency(Kind.CWD, folder, "", detail)] if dependency_name(folder := os.getcwd()) else []
 
 
-def _note_step_lookup(recording: Recording, path: object) -> None:
-    if recording.is_in_step and isinstance(path, str | bytes | os.PathLike):
+def _note_step_lookup(recording: Recording, path: object, *, is_written: bool = False) -> None:
+    if isinstance(path, str | bytes | os.PathLike):
         absolute = absolute_path(os.fsdecode(path))
-        if WORKING_FOLDER in absolute and states.status_of(absolute) is None:
-            recording.add_step_lookup(absolute)
+        if WORKING_FOLDER in absolute and (is_written or states.status_of(absolute) is None):
+            recording.add_step_lookup(absolute, is_written=is_written)
 
 
 def _absolute(recording: Recording, path: object) -> str:

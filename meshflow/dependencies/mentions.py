@@ -65,8 +65,6 @@ class Mentions:
     """The texts in its lists and large tables. As in a configuration file, they may be the files of many steps."""
     written: set[str] = field(default_factory=set)
     made_folders: set[str] = field(default_factory=set)
-    tested_folders: set[str] = field(default_factory=set)
-    """Those of which it asks whether they exist, or into which it copies."""
     words: set[str] = field(default_factory=set)
     """The names of programs, long options and packages, among other words."""
     subcommands: set[str] = field(default_factory=set)
@@ -94,7 +92,6 @@ class Mentions:
         self.listed |= other.listed
         self.written |= other.written
         self.made_folders |= other.made_folders
-        self.tested_folders |= other.tested_folders
         self.words |= other.words
         self.subcommands |= other.subcommands
         self.inline_python |= other.inline_python
@@ -211,8 +208,6 @@ class CommandMentions:
             for word in operands:
                 self._add_written(word)
                 self.found.made_folders.update(self._located(word))
-        if name in ("test", "[") and "-d" in rest[:-1]:
-            self.found.tested_folders.update(self._located(rest[rest.index("-d") + 1]))
         if name in _NON_READING:
             return
         self.found.calls.add((program, *rest))
@@ -256,8 +251,6 @@ class CommandMentions:
 
     def _add_written(self, word: str) -> None:
         self.found.written.update(self._located(word))
-        if word.endswith("/"):
-            self.found.tested_folders.update(self._located(word))
 
     def _located(self, word: str) -> list[str]:
         return [_normalized(posixpath.join(folder, word)) for folder in self._folders]

@@ -28,7 +28,6 @@ _START_FOLDER = "cwd"
 _WRITING = ("write_text", "write_bytes", "to_csv", "savefig")
 _MAKING = ("mkdir", "makedirs")
 _COPY_FOLDER = "copytree"
-_TESTING = ("isdir", "is_dir")
 _TEMPLATE_LOADERS = ("FileSystemLoader", "TemplateLookup")
 _FOLDER_KEYWORDS = ("searchpath", "directories")
 _LARGE_TABLE = 100
@@ -190,11 +189,9 @@ class _PythonReader(ast.NodeVisitor):
             self._found.made_folders.add(posixpath.normpath(first if first.replace(UNKNOWN, "") else owner))
         elif name == _COPY_FOLDER and call.args[1:]:
             self._found.made_folders.add(posixpath.normpath(self._value(call.args[1])))
-        elif name in _TESTING:
-            self._found.tested_folders.add(posixpath.normpath(first or owner))
         elif name in _WRITING:
             self._found.written.add(posixpath.normpath(owner if name.startswith("write") else first))
-        elif name == "open" and call.args[1:] and self._value(call.args[1]).startswith("w"):
+        elif name == "open" and call.args[1:] and self._value(call.args[1]).startswith(("w", "a", "x")):
             self._found.written.add(posixpath.normpath(first))
         return False
 

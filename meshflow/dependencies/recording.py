@@ -96,9 +96,11 @@ class Recording:
         self._hash_budget_bytes = _HASHED_BYTES
         self.started_ns = 0
 
-    def add_step_lookup(self, path: str) -> None:
-        """Python code has found nothing at this path in a working folder."""
-        if len(self.step_lookups) < _MAX_STEP_LOOKUPS:
+    def add_step_lookup(self, path: str, *, is_written: bool = False) -> None:
+        """Python code has found nothing at this path in a working folder. If it then writes it, the file is its own."""
+        if is_written:
+            self.step_lookups.pop(path, None)
+        elif len(self.step_lookups) < _MAX_STEP_LOOKUPS:
             self.step_lookups[path] = None
 
     @property

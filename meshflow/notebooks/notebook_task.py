@@ -65,7 +65,7 @@ class NotebookTask(Step):
     """The digest of its code cells on the host of the submission; empty: they are unknown."""
     _submitted_notebook = ""
     """The key of the notebook among the submitted scripts; empty: the notebook is read on the node."""
-    _submitted_cells: object = None
+    _submitted_cells: list[tuple[str, object]] | None = None
     _start_folder = ""
     """The folder in the working directory in which the kernel starts (`start_folder.py`); empty: the top."""
 

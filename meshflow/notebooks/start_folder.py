@@ -13,12 +13,14 @@ from meshflow.dependencies.scripts import SUFFIXES
 from meshflow.volumes.keys import is_outside
 from meshflow.volumes.patterns import Pattern
 
-_MOVES_UP = re.compile(r"""^\s*(?:%cd\s+['"]?\.\.|[\w.]*chdir\((?:['"]\.\.|.*(?:parent|dirname)))""", re.MULTILINE)
+_FOLDER_CHANGE = re.compile(r"^\s*(?:%cd\s+|[\w.]*chdir\()(.*)", re.MULTILINE)
+_PARENT = re.compile(r"""['"]?\.\.|.*(?:cwd|resolve|absolute)\(\)\.parent|.*dirname\([\w.]*getcwd""")
 
 
 def moves_up(cells: Iterable[str]) -> bool:
-    """Whether a notebook with these code cells leaves its folder by itself."""
-    return any(map(_MOVES_UP.search, cells))
+    """Whether the first change of folder in these code cells leaves the folder in which the notebook starts."""
+    first = _FOLDER_CHANGE.search("\n".join(cells))
+    return first is not None and _PARENT.match(first[1]) is not None
 
 
 def is_written_for(folder: str, mentions: Mentions, declared: Sequence[str], project: str) -> bool:
@@ -52,7 +54,6 @@ def from_top(folder: str, mentions: Mentions) -> Mentions:
         guesses=_from(folder, mentions.guesses),
         written=_from(folder, mentions.written),
         made_folders=_from(folder, mentions.made_folders),
-        tested_folders=_from(folder, mentions.tested_folders),
     )
 
 

@@ -22,11 +22,10 @@ from meshflow.dependencies.named_files import WORD, read_large_text
 from meshflow.dependencies.scripts import _MAGIC, SUFFIXES, ScriptReader
 from meshflow.tasks import settings_files
 from meshflow.tasks.environment_selection import EnvironmentSelector
-from meshflow.tasks.needed_folders import needed_folders
 from meshflow.tasks.repository_use import uses_repository, warn_of_missing_repository
 from meshflow.tasks.value_selection import ValueUses, condensed, value_uses
 from meshflow.volumes.implicit_inputs import MAX_FILES
-from meshflow.volumes.keys import ALL, RESERVED, is_outside, is_tree, trees_of
+from meshflow.volumes.keys import ALL, RESERVED, is_outside, is_tree
 from meshflow.volumes.patterns import Pattern, escape
 from meshflow.volumes.places import folder_of
 
@@ -198,11 +197,9 @@ class InputSelector:
         guesses = self._guesses(mentions, top, declared)
         hidden = self._hidden_files(top) - declared if mentions.uses_tools else set()
         endings = sorted(mentions.endings) if use.inputs else []
-        folders = needed_folders(mentions, top, use.outputs) - {tree for text in declared for tree in trees_of(text)}
-        folders = {tree for tree in folders if not self._environments.above(top, tree)}
-        templates = use.values.templates or use.values.written_templates
+        templates = use.values.templates
         if not (asked or listed or settings or hidden or guesses or endings or templates or patterns - {EVERYTHING}):
-            step._take_wanted(unavailable=sorted(elsewhere | excess), folders=sorted(folders))
+            step._take_wanted(unavailable=sorted(elsewhere | excess))
             return
         unusable = settings_files.unusable(top, settings)
         wanted = (*asked, *listed, *settings, *hidden, *guesses, *(patterns - {EVERYTHING}))
@@ -219,9 +216,7 @@ class InputSelector:
             endings=endings,
             listed=sorted(listed),
             also_listed=_not_covered(in_lists - listed, use.inputs)[:_MAX_LISTED] if listed else (),
-            folders=sorted(folders),
             templates=use.values.templates,
-            written_templates=use.values.written_templates,
             columns=use.values.columns,
         )
         if unwatched := hidden | {name for name in present - settings if not _is_file_name(name)}:

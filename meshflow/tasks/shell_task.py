@@ -142,7 +142,8 @@ class ShellTask(CommandStep):
         from meshflow.dependencies.script_lookups import logged_lookups  # Few steps need it.
 
         scripts = self._submitted_scripts()
-        with logged_lookups(folder, [f"{scripts.folder}/{key}" for key in scripts.keys], env) as added:
+        paths = [f"{scripts.folder}/{key}" for key in scripts.keys]
+        with logged_lookups(folder, self._sources, paths, env) as added:
             yield partial(self._execute, folder, env, stop, added=added)
 
     def _command_env(self) -> dict[str, str]:

@@ -22,7 +22,7 @@ from meshflow.tasks.step_log import Log, writing_log
 from meshflow.tasks.variables import Variables
 from meshflow.volumes.fence import fence
 from meshflow.volumes.file_ref import FileRef
-from meshflow.volumes.keys import ALL, covering, covers, is_tree
+from meshflow.volumes.keys import ALL, covers, is_tree
 from meshflow.volumes.patterns import Pattern
 from meshflow.volumes.places import folder_of
 
@@ -117,16 +117,11 @@ class StagedStep(CallableStep):
         outputs = [*files.outputs, *filter(None, [files.log])]
         scripts = self._submitted_scripts().keys if self._scripts else ()
         in_file_names = [each for name in (*self._inputs, *self._written_names) for each in name.placeholders]
-        values = PathValues(lookup, wanted.columns, in_file_names)
+        values = PathValues(lookup, wanted.columns, in_file_names, has_word_paths=self._job_role == "command")
         declared = {*inputs, *outputs}
         paths = [path for path in values.paths(wanted.templates, inputs) if path not in declared]
-        trees = values.paths(wanted.written_templates, ())
-        if trees:
-            trees = sorted({*trees}.difference(*map(covering, declared)))
-        storage = staging.storage if paths or trees or wanted.needs_volume else None
-        found = ImplicitInputs(self.name, wanted, storage, inputs, outputs, scripts, paths)
-        found.add_folders(trees)
-        return found
+        storage = staging.storage if paths or wanted.needs_volume else None
+        return ImplicitInputs(self.name, wanted, storage, inputs, outputs, scripts, paths)
 
     def _take_scripts(self, scripts: tuple[str, int, tuple[str, ...]], folder: str) -> None:
         """Called at the submission, during which the scripts are in `folder`."""

@@ -30,7 +30,6 @@ class ValueUses(NamedTuple):
 
     templates: tuple[str, ...] = ()
     columns: tuple[str, ...] = ()
-    written_templates: tuple[str, ...] = ()
 
 
 def value_uses(step: "Step", known: Mapping[str, object], mentions: Mentions) -> ValueUses:
@@ -55,9 +54,7 @@ def value_uses(step: "Step", known: Mapping[str, object], mentions: Mentions) ->
     wholes = {f"{mark}/" for mark in marks.values()}
     paths = {*found.names, *found.patterns, *(found.guesses - wholes)}
     paths = {path for path in paths if path.rstrip("/") not in found.written and path not in found.made_folders}
-    written = {*found.written, *(f"{path}/" for path in found.tested_folders)}
-    folders = {f"{folder}/" for folder in {*map(posixpath.dirname, written)} - found.made_folders}
-    return ValueUses(_templates(paths, names), tuple(sorted(columns)), _templates(folders, names))
+    return ValueUses(_templates(paths, names), tuple(sorted(columns)))
 
 
 def _templates(paths: Iterable[str], names: Sequence[str]) -> tuple[str, ...]:

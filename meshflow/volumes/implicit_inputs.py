@@ -8,7 +8,7 @@ Invariants:
 """
 
 import posixpath
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Sequence
 from functools import cached_property
 from typing import NamedTuple
 
@@ -56,10 +56,6 @@ class Wanted(NamedTuple):
     """The paths that start with a value of the run, as texts for `Pattern`."""
     columns: tuple[str, ...] = ()
     """The keys and attributes that it may take from such values."""
-    folders: tuple[str, ...] = ()
-    """The folders of the project that it needs even without their files."""
-    written_templates: tuple[str, ...] = ()
-    """As `templates`, for the folders to which it writes."""
 
     @property
     def needs_volume(self) -> bool:
@@ -88,7 +84,6 @@ class ImplicitInputs:
         """
         self.keys: list[str] = []
         self.withheld = {*wanted.unavailable}
-        self.folders = [*wanted.folders]
         self._task = task
         self._wanted = wanted
         self._has_inputs = bool(inputs)
@@ -105,10 +100,6 @@ class ImplicitInputs:
                 self._add_pattern(pattern)
         self._add_values(values)
         self.keys = [key for key in dict.fromkeys(self.keys) if key not in scripts]
-
-    def add_folders(self, trees: Iterable[str]) -> None:
-        """Add those of these folders that the volume has, without their files."""
-        self.folders += [tree for tree in trees if self._has_folder(tree)]
 
     def _sidecars(self, inputs: Collection[str]) -> list[str]:
         """The names that the step may derive from those of its inputs."""
@@ -179,9 +170,8 @@ class ImplicitInputs:
             self._add_pattern(pattern)
         elif "." in tree:
             return False
-        elif self._has_folder(tree):
+        elif self._has_folder(tree):  # A retry notices if it gets files.
             self._add_pattern(pattern)
-            self.folders.append(tree)
         return True
 
     def _has_folder(self, tree: str) -> bool:

@@ -21,9 +21,13 @@ Lookup = Callable[[str], Sequence[object]]
 class PathValues:
     """The values of one attempt."""
 
-    def __init__(self, lookup: Lookup, columns: Collection[str], in_file_names: Collection[str]) -> None:
+    def __init__(
+        self, lookup: Lookup, columns: Collection[str], in_file_names: Collection[str], *, has_word_paths: bool
+    ) -> None:
         """`columns` are the keys and attributes that the code names. `in_file_names` are the placeholders of the
-        declared files. Their values identify a row, so they stand for a folder only if the code adds to them."""
+        declared files. Their values identify a row, so they stand for a folder only if the code adds to them.
+        The same holds for any plain word, unless the step `has_word_paths`, as the arguments of a command may be."""
+        self._has_word_paths = has_word_paths
         self._lookup = lookup
         self._columns = frozenset(columns)
         self._in_file_names = in_file_names
@@ -41,11 +45,14 @@ class PathValues:
                 continue
             rest = template.literals[1]
             rest += "".join(f"{part}{text}" for (part,), text in zip(parts, template.literals[2:], strict=True))
-            values = [each for each in self._values(first) if each != "" and (rest or each not in words)]
+            values = [each for each in self._values(first) if each != "" and (rest or self._may_be_path(each, words))]
             paths = [path for each in values if (path := _normalized(f"{each}{rest}"))]
             own = {*paths}.intersection(inputs)
             found += listed_files.of_other_kinds(paths, own)
         return [*dict.fromkeys(found)]
+
+    def _may_be_path(self, value: str | PurePath, of_row: Collection[object]) -> bool:
+        return not _is_word(value) or (self._has_word_paths and value not in of_row)
 
     def _values(self, name: str) -> Iterator[str | PurePath]:
         return self._texts_in(self._lookup(name), _MAX_DEPTH)

@@ -129,7 +129,6 @@ class Staging:
     find_implicit: "Callable[[Staging], ImplicitInputs] | None" = None
     """Searches the files that the step gets without declaring them; None: it asks for none."""
     withheld: Collection[str] = ()
-    _implicit_folders: Sequence[str] = ()
 
     def __init__(
         self,
@@ -247,9 +246,6 @@ class Staging:
                 self.sizes[key] = 0
                 self._implicit.add(key)
                 self._stage_external(key, self.storage, key, folder)
-        for tree in filterfalse(self._is_owned, self._implicit_folders):
-            with suppress(FileExistsError):  # An input has this name.
-                self._make_folders(tree)
         if self._masters:
             self._stage_sources(folder)
         if self._copy_inputs:
@@ -262,7 +258,6 @@ class Staging:
             return ()
         found = self.find_implicit(self)
         self.withheld = found.withheld
-        self._implicit_folders = found.folders
         return found.keys
 
     def _tell_missed(self, folder: str) -> None:

@@ -310,7 +310,8 @@ def test_a_row_does_not_get_the_listed_files_of_other_rows(client: Client, top: 
     write(top, dict.fromkeys(listed, "") | {"rows.csv": "sample,path\na,raw/s0.csv\nb,raw/s1.csv\n"})
     lines = ["from meshflow import read_rows", f"FILES = {[*listed, 'conf/x.json']}"]
     lines += ["@task(inputs={'raw': '$path'}, outputs={'out': 'out/$sample'})", "def fit(raw, out):"]
-    lines += ["    Path(out).write_text(f'{FILES.index(str(raw))} {sum(Path(x).exists() for x in FILES)}')"]
+    count_files = "sum(__import__('os').access(x, 0) for x in FILES)"  # `exists` would be a missed lookup.
+    lines += [f'    Path(out).write_text(f"{{FILES.index(str(raw))}} {{{count_files}}}")']
     assert notes(run(client, top, *lines, "fit.map(read_rows('rows.csv'))")) == "[]"
     assert outputs(top) == {"a": b"0 2", "b": b"1 2"}
 
@@ -414,6 +415,16 @@ def test_python_that_misses_a_file_by_a_computed_name_is_reported_each_time(
         assert bool(ran(done)) == (is_first or probe != "absent")
 
 
+def test_a_scratch_file_of_a_script_is_not_missed(client: Client, top: Path) -> None:
+    write(top, {"scripts/own.py": f"{IMPORTS}own = {HIDDEN}\nown.exists()\nown.write_text('')\nown.unlink()"})
+    assert notes(run(client, top, step("own", "$python scripts/own.py"))) == "[]"
+
+
+def test_a_command_finds_its_search_path_unset(client: Client, top: Path) -> None:
+    completed(run(client, top, step("path", "$python scripts/use_file.py; echo $${PYTHONPATH:-lib}")))
+    assert outputs(top)["path"].split()[-1] == b"lib"
+
+
 def test_a_watched_script_keeps_its_own_sitecustomize(client: Client, top: Path, tmp_path: Path) -> None:
     write(tmp_path / "site", {"sitecustomize.py": "OWN = 1"})
     code = "import os, pickle, sitecustomize, sys\nprint(sitecustomize.OWN, sys.path[1], pickle.dumps(os.path.exists))"
@@ -439,7 +450,14 @@ def test_a_notebook_that_climbs_starts_in_its_own_folder(client: Client, top: Pa
 
 
 @pytest.mark.parametrize(
-    ("move", "start"), [("", "../"), ("os.chdir('..')", ""), ("%cd ..", ""), ("os.chdir(Path.cwd().parent)", "")]
+    ("move", "start"),
+    [
+        ("", "../"),
+        ("os.chdir('..')", ""),
+        ("%cd ..", ""),
+        ("os.chdir(Path.cwd().parent)", ""),
+        ("os.chdir('data')\nos.chdir('..')", ""),
+    ],
 )
 def test_a_notebook_without_files_does_so_too(
     client: Client, top: Path, monkeypatch: pytest.MonkeyPatch, move: str, start: str

@@ -112,5 +112,13 @@ def test_a_row_does_not_get_the_inputs_of_other_rows_from_a_list(client: Client,
     write(top, {"raw/a": "", "raw/data": ""})
     lines = ["@task(inputs=['raw/$sample'], outputs={'out': 'out/$sample'})", "def look(out, every):"]
     lines += ["    Path(out).write_text(str(sum(Path(each).exists() for each in every)))"]
-    assert notes(run(client, top, ROWS, *lines, "look.map(rows, every=['raw/a', 'raw/data'])")) == "[]"
+    assert "look (raw/" in notes(run(client, top, ROWS, *lines, "look.map(rows, every=['raw/a', 'raw/data'])"))
     assert outputs(top) == {"a": b"1", "data": b"1"}
+
+
+def test_a_label_and_a_scratch_file_bring_nothing_from_the_project(client: Client, top: Path) -> None:
+    write(top, {"part.txt": "stale"})
+    lines = ["import os", "@task(outputs=['out/s'])", "def s(label, part):", "    open(part, 'a').write(label)"]
+    lines += ["    Path('out/s').write_text(f'{Path(part).read_text()} {len(os.listdir())}')", "s('ref', part)"]
+    completed(run(client, top, "part = 'part.txt'", *lines))
+    assert outputs(top) == {"s": b"ref 2"}

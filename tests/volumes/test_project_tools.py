@@ -15,7 +15,7 @@ from meshflow.client.client import Client
 from meshflow.config.parameter_files import CommandArguments
 from meshflow.errors import UsageError
 from tests.volumes.pipelines import ran
-from tests.volumes.test_implicit_inputs import notes, outputs, run, step
+from tests.volumes.test_implicit_inputs import outputs, run, step
 from tests.volumes.test_project_scripts import CELL, NOTEBOOK, completed, packed, write
 
 pytestmark = pytest.mark.system
@@ -50,19 +50,10 @@ def top(tmp_path: Path) -> Path:
     return top
 
 
-def test_a_step_has_the_folders_that_it_names(client: Client, top: Path) -> None:
-    scripts = {
-        "log": "import logging\nlogging.basicConfig(filename='logs/run.log')",
-        "figure": "import sys\nopen(f'figs/{len(sys.argv)}.png', 'w')",
-        "test": "import os\nprint(os.path.isdir('logs'), os.path.isdir('absent'))",
-    }
-    write(top, {f"{name}.py": text for name, text in scripts.items()})
-    lines = [step(name, f"$python {name}.py") for name in scripts]
-    value = "ShellTask('value', 'touch $to/x', inputs=['flag']).map([{'to': 'work'}])"
-    told = notes(run(client, top, *lines, step("shell", "echo > logs/a && cp flag figs/"), value))
-    for dropped in ("log (logs/run.log)", "figure (figs/1.png)", "shell (figs/flag, logs/a)", "value (work/x)"):
-        assert dropped in told
-    assert outputs(top)["test"] == b"True False\n"
+def test_a_copy_does_not_land_in_a_folder_that_the_project_has(client: Client, top: Path) -> None:
+    copy = step("copy", "cp -r data work && touch work/x && ls work", "inputs=['data/']")
+    completed(run(client, top, copy))
+    assert outputs(top)["copy"].split() == sorted([b"x", *(each.name.encode() for each in (top / "data").iterdir())])
 
 
 def test_a_step_can_still_make_a_folder_that_the_project_has(client: Client, top: Path) -> None:

@@ -14,22 +14,30 @@ _FOLDER = os.environ.get("MESHFLOW_LOOKUP_FOLDER", "")
 _logged = set()  # type: set[str]
 
 
-def _note(path):  # type: (object) -> None
-    if len(_logged) >= _MAX_PATHS or not isinstance(path, (str, bytes, os.PathLike)):
+def _log(kind, path):  # type: (bytes, str) -> None
+    with open(_LOG, "ab") as log:
+        log.write(kind + os.fsencode(path) + b"\0")
+
+
+def _note(path, is_written=False):  # type: (object, bool) -> None
+    """A missed file that the script writes afterwards is its own."""
+    if (is_written and not _logged) or not isinstance(path, (str, bytes, os.PathLike)):
         return
     try:
         absolute = os.path.abspath(os.fsdecode(path))
-        if absolute.startswith(_FOLDER) and absolute not in _logged and not os.access(absolute, os.F_OK):
+        if is_written and absolute in _logged:
+            _log(b"w", absolute)
+        is_new = absolute.startswith(_FOLDER) and absolute not in _logged and len(_logged) < _MAX_PATHS
+        if is_new and not is_written and not os.access(absolute, os.F_OK):
             _logged.add(absolute)
-            with open(_LOG, "ab") as log:
-                log.write(os.fsencode(absolute) + b"\0")
+            _log(b"m", absolute)
     except (OSError, ValueError):  # The script gets its own error.
         pass
 
 
 def _on_event(event, arguments):  # type: (str, tuple[object, ...]) -> None
-    if event == "open" and isinstance(arguments[2], int) and not arguments[2] & _WRITE_FLAGS:
-        _note(arguments[0])
+    if event == "open" and isinstance(arguments[2], int):
+        _note(arguments[0], bool(arguments[2] & _WRITE_FLAGS))
 
 
 def _watch(owner, name):  # type: (object, str) -> None
