@@ -50,6 +50,14 @@ def set_price(folder, price, *, context):
     with open(f"{folder}/price", "w") as file:
         file.write(str(price))
 
+@task
+def fulfil(folder):
+    try:
+        glitch_once(folder).result()
+    except Declined:
+        act(folder, "refund").result()
+        raise
+
 @contextlib.contextmanager
 def locked(folder):
     act(folder, "lock").result()
@@ -110,6 +118,7 @@ CALLEES = (
     Callee("x = <f#(folder, x)>", "concurrency=1", "BLOCK"),
     Callee("x = <f#(folder, x)>", "retries=1", RETRIED + 'finally:\n    <act(folder, "close#")>'),
     Callee("x = <f#(folder, x)>", "retries=1", RETRIED + 'except Declined:\n    <act(folder, "undo#")>\n    raise'),
+    Callee("x = <f#(folder, x)>", "retries=1", '<act(folder, "pay#")>\n<fulfil(folder)>\nBLOCK'),
     Callee('call = f#(folder, x)\n<wait_for("ok")>\ncall.cancel()', "", hanging("answer")),
 )
 TIMED_OUT = Callee(

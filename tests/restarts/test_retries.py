@@ -164,39 +164,6 @@ def test_a_retry_keeps_a_failure_that_the_caller_has_got_over(story, retries, bo
     assert (story.finish(), story.effects, bool(story.warnings)) == (State.COMPLETED, effects, is_reported)
 
 
-@pytest.mark.parametrize("retries", [0, 1])
-@pytest.mark.parametrize(
-    ("call", "is_reported"), [("ship(folder, 0)", True), ("ship(folder, 1)", True), ("order(folder)", False)]
-)
-def test_a_retry_reports_that_a_called_task_may_have_undone_a_kept_call(story, retries, call, is_reported):
-    story.start(f"""
-        @task
-        def ship(folder, depth):
-            if depth:
-                return ship(folder, depth - 1).result()
-            try:
-                glitch_once(folder).result()
-            except Declined:
-                act(folder, "refund").result()
-                raise
-
-        @task
-        def order(folder):
-            with locked(folder):
-                glitch_once(folder).result()
-
-        @task(retries={retries})
-        def root(folder, x):
-            act(folder, "charge").result()
-            {call}.result()
-    """)
-    if not retries:
-        story.finish()
-        story.retry("% 2", "% 1")
-    assert (story.finish(), story.effects.count("charge")) == (State.COMPLETED, 1)
-    assert ("their failures: 'ship" in story.warnings) == is_reported
-
-
 GIVEN_UP = """
 @task
 def visa(folder, *, context):
@@ -275,27 +242,6 @@ def test_a_retry_repeats_a_called_workflow_that_has_cleaned_up(story):
     story.finish()
     story.retry()
     assert story.effects == "open glitch close open glitch close"
-
-
-@pytest.mark.parametrize("retries", [0, 1])
-@pytest.mark.parametrize(
-    "body",
-    [
-        "try: WORK\n    finally: act(folder, 'close').result()",
-        "act(folder, 'label').result()\n    try: WORK\n    except Declined: act(folder, 'refund').result(); raise",
-        "with locked(folder): WORK",
-    ],
-)
-@pytest.mark.parametrize(("before", "is_reported"), [("act(folder, 'open')", True), ("inner(folder, False)", False)])
-def test_a_callee_may_have_cleaned_up_for_its_caller(story, retries, body, before, is_reported):
-    body = body.replace("WORK", "act(folder, 'dark').result(); fails and flaky(folder, 'expose').result()")
-    inner = f"\n@task\ndef inner(folder, fails):\n    {body}\n"
-    story.start(inner + CAUGHT.format(retries=retries, body=f"{before}.result(); inner(folder, True).result()"))
-    if not retries:
-        story.finish()
-        story.retry()
-    assert story.finish() is State.COMPLETED
-    assert ("after their own clean-up" in story.warnings) == is_reported
 
 
 def test_a_retry_names_a_finished_call_that_it_repeats_after_an_edit(story):
@@ -519,7 +465,7 @@ OPEN = "act(folder, 'open').result()\n    "
         (OPEN + "plain_leaf(folder).result()", False),
         (OPEN + "closes_its_file(folder).result()", False),
         (OPEN + "file = open(os.devnull, 'w')\n    try: expose(folder)\n    finally: file.write('close')", True),
-        (OPEN + "cleans_up_by_call(folder).result()", False),
+        ("cleans_up_by_call(folder).result()", False),
         ("leaf(folder).result()", False),
         ("is_first(folder); leaf(folder).result(); expose(folder)", False),
         (OPEN + "try: expose(folder)\n    finally: print('close', file=open(os.devnull, 'w'))", True),

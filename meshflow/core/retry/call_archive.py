@@ -10,10 +10,10 @@ from collections.abc import Iterable, Iterator
 from functools import cached_property
 
 from meshflow.core.retry.history import History
-from meshflow.core.retry.undone_calls import RELEASED, MadeCall, UndoneCalls
+from meshflow.core.retry.undone_calls import CLEANED_UP_BY_CALLEE, RELEASED, MadeCall, UndoneCalls
 from meshflow.core.retry.updated_files import expect_last_updates
 from meshflow.core.run.call_paths import call_path, instance_paths, split_root
-from meshflow.core.run.caught_failures import CallSummary, caught_failures, has_cleanup, has_undone
+from meshflow.core.run.caught_failures import CallSummary, caught_failures, has_cleaned_up, is_undone_by_callee
 from meshflow.core.run.task_table import AttemptRow, attempt_rows
 from meshflow.ids import NO_NODE, RunId
 from meshflow.protocol.earlier_calls import EarlierCall, EarlierCalls, EarlierTask
@@ -63,6 +63,8 @@ class CallArchive:
         self._with_instruments: dict[int, None] = {}
         self._undoing: dict[int, None] = {}
         """The failed callers that have cleaned up, maybe for calls of the callers above them."""
+        self._undone_by_callees: dict[int, None] = {}
+        """The callers above them that must start afresh."""
         self._turn = 0
         self._waits: dict[int, ValueWait] = {}
         self._renewed: dict[str, None] = {}
@@ -194,25 +196,22 @@ class CallArchive:
                 self.undone.protect(self.paths[task], made)
             elif any(call.may_undo for call in made) or self.undone.has_undone(self.paths[task]):
                 self.undone.start_afresh(self.paths[task])
+            elif task in self._undone_by_callees:
+                self.undone.start_afresh(self.paths[task], CLEANED_UP_BY_CALLEE)
 
     def _keep_caught_failures(self, caller: int) -> None:
         """Like a result, a kept failure only holds for the same code and dependencies."""
         latest = self._latest[caller]
-        summaries = []
-        for entry, tasks in latest.values():
-            has_completed = all(self._table.tasks[task].state is State.COMPLETED for task in tasks)
-            is_wait = self._logged[tasks[0]].is_wait
-            has_effects = has_completed and not is_wait
-            undoes_earlier = any(task in self._undoing for task in tasks)
-            name = self.calls[self.paths[caller]][entry.site].name
-            summaries.append(
-                CallSummary(entry.key, name, entry.facts, not has_completed, has_effects, is_wait, undoes_earlier)
-            )
-        if self._table.tasks[caller].state is not State.COMPLETED and has_cleanup(summaries):
+        view = self._table.tasks[caller]
+        summaries = [self._summary(entry, tasks) for entry, tasks in latest.values()]
+        may_have_undone = any(each.undoes_earlier or (each.facts and each.facts.may_undo) for each in summaries)
+        if may_have_undone and view.state is not State.COMPLETED:
             self._undoing[caller] = None
-        if all(each.facts for each in summaries) and not has_undone(summaries, self._table.tasks[caller].outcome):
+        if is_undone_by_callee(summaries, view.outcome):
+            self._undone_by_callees[caller] = None
+        if all(each.facts for each in summaries) and not has_cleaned_up(summaries, view.outcome):
             self._note_fallbacks(caller)
-        caught = caught_failures(summaries, self._table.tasks[caller].outcome)
+        caught = caught_failures(summaries, view.outcome)
         calls = self.calls[self.paths[caller]]
         for key, (entry, tasks) in latest.items():
             calls[entry.site] = replace(calls[entry.site], is_overtaken=key in caught.overtaken)
@@ -220,6 +219,14 @@ class CallArchive:
                 self._offer_failure(row, is_kept=key in caught.kept)
             if key not in caught.kept and self._has_cleaned_up_after_failure(tasks):
                 self.undone.void([self.paths[task] for task in tasks if self.paths[task] in self.tasks])
+
+    def _summary(self, entry: TaskCalled, tasks: list[int]) -> CallSummary:
+        has_completed = all(self._table.tasks[task].state is State.COMPLETED for task in tasks)
+        is_wait = self._logged[tasks[0]].is_wait
+        has_effects = has_completed and not is_wait
+        undoes_earlier = any(task in self._undoing for task in tasks) or self._has_cleaned_up_after_failure(tasks)
+        name = self.calls[self.paths[entry.caller]][entry.site].name
+        return CallSummary(entry.key, name, entry.facts, not has_completed, has_effects, is_wait, undoes_earlier)
 
     def _note_fallbacks(self, caller: int) -> None:
         """None of its calls in this log has undone others."""

@@ -2,6 +2,7 @@
 
 Invariants:
 1. A caller that has cleaned up or held an instrument, and has not completed, starts afresh: no call below it is kept.
+   So does one whose failed call may have undone earlier calls (`core/run/caught_failures.py`).
 2. If it has completed, its calls are kept, but those before its last clean-up cannot run again alone.
 """
 
@@ -12,6 +13,7 @@ from meshflow.protocol.earlier_calls import EarlierCall, EarlierTask
 from meshflow.protocol.structs import replace
 
 CLEANED_UP = "its caller has cleaned up"
+CLEANED_UP_BY_CALLEE = "a later call has failed and cleaned up"
 RELEASED = "another run may have used its caller's instrument"
 
 

@@ -1,7 +1,7 @@
 """Which failed calls a retry of their caller repeats.
 
 A failure is *overtaken* if the caller has seen it, and has then made a call that has completed. Repeating it would
-change the order of effects: the card that was declined would be charged after the other one. A failed caller that has
+change the order of effects: the card that was declined would be charged after the other one. A failed call that has
 cleaned up is overtaken too, because it may have undone the calls before it.
 """
 
@@ -24,7 +24,7 @@ class CallSummary(NamedTuple):
     """False for waits, which have no effects."""
     is_wait: bool
     undoes_earlier: bool
-    """Whether it has failed, and `has_cleanup` is true of its own calls."""
+    """Whether it has failed, and a task in or below it has cleaned up."""
 
 
 class CaughtFailures(NamedTuple):
@@ -33,11 +33,6 @@ class CaughtFailures(NamedTuple):
     overtaken: dict[str, None]
     kept: dict[str, None]
     """Those of them that the caller gets again. The others run again, and the run warns if they complete."""
-
-
-def has_cleanup(calls: Iterable[CallSummary]) -> bool:
-    """Whether a caller with these calls, or a failed one below it, has cleaned up."""
-    return any(call.undoes_earlier or (call.facts is not None and call.facts.may_undo) for call in calls)
 
 
 def caught_failures(calls: Sequence[CallSummary], outcome: Outcome) -> CaughtFailures:
@@ -56,6 +51,17 @@ def caught_failures(calls: Sequence[CallSummary], outcome: Outcome) -> CaughtFai
 
 
 def has_undone(calls: Sequence[CallSummary], outcome: Outcome) -> bool:
+    """Whether such a caller must start afresh."""
+    return has_cleaned_up(calls, outcome) or is_undone_by_callee(calls, outcome)
+
+
+def is_undone_by_callee(calls: Sequence[CallSummary], outcome: Outcome) -> bool:
+    """Whether a retry of such a caller repeats a call that may have undone the calls before it."""
+    undoing = _undoing(calls)
+    return bool(undoing) and not undoing.keys() <= caught_failures(calls, outcome).kept.keys()
+
+
+def has_cleaned_up(calls: Sequence[CallSummary], outcome: Outcome) -> bool:
     """Whether such a caller has cleaned up. A call that only may have undone others was a fallback, if the caller has
     gone on with ordinary calls, and a retry takes the same path."""
     facts = [call.facts for call in calls if call.facts is not None and not call.is_wait]

@@ -5,7 +5,8 @@ processes, and unique names in the run.
 
 Invariants:
 1. A caller has at most one call with each key, apart from superseded calls.
-2. A call ends when all its tasks and their instances have ended. The order of these ends follows from the log.
+2. A call ends when all its tasks and their instances have ended, and the open calls of a failed one too, because these
+   may clean up. The order of these ends follows from the log.
 3. After a failed attempt of the caller, its failed calls are superseded, unless they have `at_most_once` or are
    kept (`caught_failures.py`). If the attempt may have undone anything, all its calls are *void* instead.
 4. When a caller must start again, its calls are *orphaned*. An open call stays so until the new attempt finds it, or
@@ -18,7 +19,7 @@ from functools import lru_cache
 from typing import assert_never
 
 from meshflow.core.run.call_paths import call_path
-from meshflow.core.run.caught_failures import CallSummary, caught_failures, has_cleanup, has_undone
+from meshflow.core.run.caught_failures import CallSummary, caught_failures, has_undone
 from meshflow.core.run.needs import RunNeeds, with_lender
 from meshflow.protocol import wire
 from meshflow.protocol.call_facts import CallFacts, ResourceHold
@@ -120,8 +121,8 @@ class Call(Struct, frozen=False):
     """Whether its caller was ending when it ended."""
     is_after_stop: bool = False
     """Whether the run was stopping when it ended."""
-    undoes_earlier: bool = False
-    """As in `CallSummary`."""
+    has_cleaned_up: bool = False
+    """Whether one of its tasks has cleaned up for another, or has not completed after a clean-up below it."""
     is_overtaken: bool = False
     has_wait_below: bool = False
     made_turn: int = 0
@@ -130,6 +131,11 @@ class Call(Struct, frozen=False):
     cancelled_turn: int = 0
     cancelled_at: float = 0.0
     """As in `PastCall`."""
+
+    @property
+    def undoes_earlier(self) -> bool:
+        """As in `CallSummary`. Version 0.4.0 has kept the calls before it."""
+        return self.has_failure and self.has_cleaned_up and self.facts is not None
 
     @property
     def outlasts_ending(self) -> bool:
@@ -163,6 +169,8 @@ class Caller(Struct, frozen=False):
     """Whether no call below it has `at_most_once`."""
     ending: Outcome | None = None
     """With which it ends after its clean-up; None: it goes on."""
+    is_outlived: bool = False
+    """Whether it has ended without a result, and its own call still waits for its open calls (invariant 2)."""
 
     def next_turn(self) -> int:
         """Count an event."""
@@ -173,6 +181,12 @@ class Caller(Struct, frozen=False):
     def has_void_calls(self) -> bool:
         """Whether any of these is still open."""
         return bool(self.open) and next(iter(self.open.values())).is_void
+
+    @property
+    def has_cleaned_up(self) -> bool:
+        """Whether any of its attempts, or a failed call, may have undone anything."""
+        calls = (*self.ended, *self.open.values())
+        return any(call.undoes_earlier or (call.facts is not None and call.facts.may_undo) for call in calls)
 
     @property
     def has_unwound(self) -> bool:
@@ -382,22 +396,43 @@ class TaskCalls:
             self.renewed[call.root] = None
         if mapped == call.result:
             self.values[end.task] = end.value
+        call.has_cleaned_up |= self.specs[mapped].always and end.attempt > 0
         if end.state not in (State.COMPLETED, State.SKIPPED):
             self.failures[end.task] = end
             call.has_failure |= end.state is not State.STOPPED or not end.attempt
             if end.task in self.callers:
-                call.undoes_earlier |= has_cleanup(map(self._summary, self.callers[end.task].made))
+                self.callers[end.task].is_outlived = call.facts is not None
+        if end.task in self.callers and self.callers[end.task].is_outlived:
+            self._unwind(end.task, end.ended_at)
+        else:
+            self._count_end(call, end.ended_at)
+            self._unwind(call.caller, end.ended_at)
+
+    def _unwind(self, task: int, ended_at: float) -> None:
+        """An outlived caller counts as ended with its last open call. So may the callers above it."""
+        caller = self.callers[task]
+        while caller.is_outlived and not caller.open:
+            caller.is_outlived = False
+            call = self.of_task[task]
+            call.has_cleaned_up |= caller.has_cleaned_up
+            self._count_end(call, ended_at)
+            task = call.caller
+            caller = self.callers[task]
+
+    def _count_end(self, call: Call, ended_at: float) -> None:
+        """One of its tasks has ended."""
         call.open_count -= 1
         caller = self.callers[call.caller]
-        if not call.open_count and caller.open.get(call.key) is call:
-            caller.ended.append(caller.open.pop(call.key))
-            call.ended_turn = caller.next_turn()
-            call.ended_at = end.ended_at
-            call.is_after_stop = self._is_stopping
-            call.is_interrupted = caller.ending is not None and not call.outlasts_ending
-            self.changed[call.caller] = None
-            if not any(self.specs[task].has_files for task in call.tasks):  # A step may have to make its files again.
-                call.payloads = {}
+        if call.open_count or caller.open.get(call.key) is not call:
+            return
+        caller.ended.append(caller.open.pop(call.key))
+        call.ended_turn = caller.next_turn()
+        call.ended_at = ended_at
+        call.is_after_stop = self._is_stopping
+        call.is_interrupted = caller.ending is not None and not call.outlasts_ending
+        self.changed[call.caller] = None
+        if not any(self.specs[task].has_files for task in call.tasks):  # A step may have to make its files again.
+            call.payloads = {}
 
     def _is_new_result(self, end: TaskEnded, spec: TaskSpec, call: Call) -> bool:
         is_split = spec.splits is not None and end.task in self.specs

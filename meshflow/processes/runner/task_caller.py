@@ -540,9 +540,15 @@ class TaskCaller:
         return next(filter(None, map(cleanup_in_callee, functions.values())), "")
 
     def await_cleanups(self, *, has_completed: bool = False) -> None:
-        """Clean-up calls end before their caller: they may need its instrument, and a retry must follow them."""
+        """Clean-up calls end before their caller: they may need its instrument, and a retry must follow them. The
+        cancelled calls of a terminated caller may clean up too."""
+        termination = self._owner.termination
+        if not termination.allows_calls():
+            return
         with suppress(RequestFailed):
-            for key in [*self._cleanups] if self._owner.termination.allows_calls() else ():
+            for key in [*self._unread] if termination.has_begun else ():
+                self._ends.first([key])
+            for key in [*self._cleanups]:
                 end = self._ends.first([key])
                 if end.failure is not None and not has_completed:
                     self._owner.warn(Note(Topic.FAILED_CLEANUP, repr(end.name), end.name))

@@ -1,0 +1,172 @@
+"""A called task may clean up for the calls that its caller has made before it."""
+
+from pathlib import Path
+
+import pytest
+
+from meshflow.errors import UsageError
+from meshflow.protocol.records import State
+from tests.restarts.programs import HEADER, LEAVES
+
+ORDER = """
+def count(folder, effect):
+    return Path(folder, "ledger").read_text().count(": " + effect)
+
+@task
+def ship(folder, is_flaky=True, *, context):
+    write(folder, context, "ship")
+    if is_flaky and count(folder, "refund") == 0:
+        raise Declined
+
+@task
+def once(folder, *, context):
+    write(folder, context, "glitch")
+    assert count(folder, "glitch") > 1
+
+@task
+def inner(folder, is_flaky=True):
+    {inner}
+
+@task
+def middle(folder):
+    return inner(folder).result()
+
+@task
+def fails_beside(folder):
+    call = inner(folder)
+    if wait_for("fail").result():
+        raise Declined
+    call.result()
+
+@task(retries={retries}, timeout=1e6)
+def root(folder, x):
+    {body}
+"""
+REFUND = "act(folder, 'refund').result()"
+SHIP = "ship(folder, is_flaky).result()"
+REFUNDS = f"try: {SHIP}\n    except Declined: {REFUND}; raise"
+WAITS = (
+    f"try: count(folder, 'refund') or wait_for('never').result()\n    except BaseException: {REFUND}; raise\n    {SHIP}"
+)
+CHARGE = "act(folder, 'charge').result()\n    "
+
+
+def finish_with_retry(story, retries):
+    if not retries:
+        assert story.finish() is not State.COMPLETED
+        story.retry()
+    return story.finish(), story.effects, story.warnings
+
+
+@pytest.mark.parametrize("retries", [0, 1])
+@pytest.mark.parametrize("call", ["inner(folder).result()", "middle(folder).result()"])
+@pytest.mark.parametrize(
+    ("inner", "effects"),
+    [
+        (REFUNDS, "charge ship refund charge ship"),
+        (f"try: {SHIP}\n    finally: {REFUND}", "charge ship refund charge ship refund"),
+        (f"if not count(folder, 'refund'): {REFUND}; raise Declined\n    {SHIP}", "charge refund charge ship"),
+        (f"act(folder, 'label').result()\n    {REFUNDS}", "charge label ship refund charge label ship"),
+    ],
+)
+def test_the_caller_starts_afresh(story, retries, call, inner, effects):
+    story.start(ORDER.format(retries=retries, inner=inner, body=CHARGE + call))
+    assert finish_with_retry(story, retries) == (State.COMPLETED, effects, "")
+
+
+@pytest.mark.parametrize("retries", [0, 1])
+def test_the_rounds_of_a_loop_over_one_task_are_kept(story, retries):
+    story.start(
+        ORDER.format(retries=retries, inner=REFUNDS, body="inner(folder, False).result(); inner(folder).result()")
+    )
+    assert finish_with_retry(story, retries) == (State.COMPLETED, "ship ship refund ship", "")
+
+
+@pytest.mark.parametrize("retries", [0, 1])
+def test_a_failure_that_the_caller_has_moved_past_is_replayed(story, retries):
+    body = CHARGE + "with contextlib.suppress(Declined): inner(folder).result()\n    "
+    body += "act(folder, 'mail').result(); once(folder).result()"
+    story.start(ORDER.format(retries=retries, inner=REFUNDS, body=body))
+    assert finish_with_retry(story, retries) == (State.COMPLETED, "charge ship refund mail glitch glitch", "")
+
+
+@pytest.mark.parametrize("retries", [0, 1])
+def test_the_cleanup_of_an_earlier_attempt_at_the_callee_counts(story, retries):
+    inner = f"assert count(folder, 'refund') != 1 or count(folder, 'charge') > 1\n    {REFUNDS}"
+    story.start(ORDER.format(retries=retries, inner=inner, body=CHARGE + "inner.options(retries=1)(folder).result()"))
+    assert finish_with_retry(story, retries) == (State.COMPLETED, "charge ship refund charge ship", "")
+
+
+@pytest.mark.parametrize("retries", [0, 1])
+def test_the_cleanup_of_a_called_workflow_counts(story, retries):
+    Path("library.py").write_text(
+        HEADER + LEAVES + "@workflow\ndef measure(folder):\n"
+        "    try: return glitch_once(folder, after=act(folder, 'label'))\n    finally: act(folder, 'refund')"
+    )
+    body = CHARGE + "library.measure(folder).result()"
+    story.start("import library" + ORDER.format(retries=retries, inner="pass", body=body))
+    _, effects, warnings = finish_with_retry(story, retries)
+    assert (effects, warnings) == ("charge label glitch refund charge label glitch refund", "")
+
+
+@pytest.mark.parametrize("retries", [0, 1])
+def test_the_cleanup_of_a_cancelled_callee_counts(story, retries):
+    body = CHARGE + "call = inner(folder)\n    "
+    body += "if wait_for('cancel').result(): call.cancel(); raise Declined\n    call.result()"
+    story.start(ORDER.format(retries=retries, inner=WAITS, body=body))
+    story.reach("never")
+    story.run.send("cancel", True)
+    if not retries:
+        story.finish()
+        story.run = story.run.retry()
+    assert (story.finish(cancel=False), story.effects) == (State.COMPLETED, "charge refund charge ship")
+
+
+@pytest.mark.parametrize("retries", [0, 1])
+@pytest.mark.parametrize("delay", ["", "sleep(30).result(); "])
+@pytest.mark.parametrize(
+    "call",
+    [
+        "inner(folder).result()",
+        "middle(folder).result()",
+        "inner(folder); count(folder, 'refund') or wait_for('other').result()",
+    ],
+)
+def test_the_cleanup_after_a_timeout_of_the_caller_counts(story, retries, delay, call):
+    story.start(ORDER.format(retries=retries, inner=WAITS.replace(REFUND, delay + REFUND), body=CHARGE + call))
+    story.reach("never")
+    story.mesh.time_out()
+    assert finish_with_retry(story, retries) == (State.COMPLETED, "charge refund charge ship", "")
+
+
+def test_at_most_once_refuses(story):
+    body = "act.options(at_most_once=True)(folder, 'charge').result(); inner(folder).result()"
+    story.start(ORDER.format(retries=1, inner=REFUNDS, body=body))
+    assert (story.finish(), story.effects) == (State.FAILED, "charge ship refund")
+    assert "Declined (not retried" in story.run.reason
+    with pytest.raises(UsageError, match="at_most_once"):
+        story.retry()
+
+
+@pytest.mark.parametrize("action", ["stop", "cancel", "time out"])
+@pytest.mark.parametrize("callee", ["inner", "middle", "fails_beside"])
+def test_inner_cleanups_come_first(story, action, callee):
+    inner = "try: wait_for('never').result()\n    finally: act(folder, 'park').result(); " + REFUND
+    body = f"try: {callee}(folder).result()\n    finally: act(folder, 'close').result()"
+    story.start(ORDER.format(retries=0, inner=inner, body=body))
+    story.reach("never")
+    {"stop": story.run.stop, "cancel": story.run.cancel, "time out": story.mesh.time_out}[action]()
+    story.finish()
+    assert (story.effects, story.warnings) == ("park refund close", "")
+
+
+@pytest.mark.parametrize("retries", [0, 1])
+def test_a_failed_call_waits_for_the_cleanup_of_its_open_calls(story, retries):
+    inner = WAITS.replace(REFUND, "sleep(30).result(); " + REFUND)
+    story.start(ORDER.format(retries=retries, inner=inner, body=CHARGE + "fails_beside(folder).result()"))
+    story.reach("never")
+    story.run.send("fail", True)
+    if not retries:
+        story.finish()
+        story.run = story.run.retry()
+    assert (story.finish(fail=False), story.effects) == (State.COMPLETED, "charge refund charge ship")
