@@ -71,7 +71,7 @@ class Offer:
         if end is None or end.state is not State.COMPLETED or self._attempt.task.has_files:
             return
         name = self._attempt.defined_as
-        task_notes.add(Note(Topic.REPEATED_WRITES, f"{name!r} ({change})", name))
+        task_notes.add(Note(Topic.REPEATED_CALLS, f"{name!r} ({change})", name))
 
     def refusal(self) -> AttemptEnd | None:
         """The end of a task that must not run again. It aborts the run, because a caller could catch a failure."""

@@ -79,7 +79,7 @@ _NOTE_STARTS = {
     Topic.DIVERGED: "note: a restarted task has left its recorded path, so side effects may be repeated: ",
     Topic.REPLAYED_FILES: "note: a restarted task shares files with its finished calls, so its result may be wrong: ",
     Topic.OLD_REPLAY: "note: callers have restarted on nodes of version 0.4.0: ",
-    Topic.REPEATED_WRITES: "note: the retry has repeated finished calls that write files: ",
+    Topic.REPEATED_CALLS: "note: the retry has repeated finished calls that write files: ",
     Topic.OUT_OF_ORDER: "note: a retry has repeated calls after the calls that had followed their failures: ",
     Topic.IGNORED_VALUE: "note: a task has cancelled or left a wait whose value had arrived: ",
     Topic.OVERTAKEN_VALUE: "note: a task has got values in another order than they were sent: ",

@@ -136,7 +136,7 @@ class Topic(Enum):
     DIVERGED = "diverged"
     REPLAYED_FILES = "replayed_files"
     OLD_REPLAY = "old_replay"
-    REPEATED_WRITES = "repeated_writes"
+    REPEATED_CALLS = "repeated_writes"
     OUT_OF_ORDER = "out_of_order"
     IGNORED_VALUE = "ignored_value"
     OVERTAKEN_VALUE = "overtaken_value"

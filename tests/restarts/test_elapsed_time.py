@@ -1,6 +1,6 @@
 import pytest
 
-from meshflow.processes.runner.elapsed_time import condition_on_elapsed_time
+from meshflow.processes.runner.elapsed_time import condition_on_elapsed_time, use_of_elapsed_time
 
 
 @pytest.mark.parametrize(
@@ -42,3 +42,25 @@ from meshflow.processes.runner.elapsed_time import condition_on_elapsed_time
 def test_only_a_comparison_of_two_readings_counts(lines, line):
     code = compile("\n  ".join(["async def caller(x):", *lines]), "/project/flow.py", "exec")
     assert condition_on_elapsed_time([code]) == (f"line {line} of flow.py" if line else "")
+
+
+@pytest.mark.parametrize(
+    ("lines", "line"),
+    [
+        (["return time() - began"], 4),
+        (["passed = time() - began", "return {", "  'seconds': passed,", "}"], 6),
+        (["return time() - began, poll().result()"], 4),
+        (["x['seconds'] = time() - began", "return x"], 4),
+        (["x.append(round(time() - began))"], 4),
+        (["def passed(): return time() - began", "return passed()"], 5),
+        (["def passed(): return time() - began", "print(passed())"], None),
+        (["passed = time() - began", "log.info(", "  'took %s',", "  passed,", ")", "return x"], None),
+        (["print(f'{time() - began:.1f} s')", "return x"], None),
+        (["if time() - began > 5: print(x)"], None),
+        (["return now().result() - x"], None),
+    ],
+)
+def test_elapsed_time_counts_unless_it_is_only_logged(lines, line):
+    source = "\n  ".join(["def caller(x):", "began = time()", "poll().result()", *lines])
+    (code,) = [each for each in compile(source, "/project/flow.py", "exec").co_consts if each is not None]
+    assert use_of_elapsed_time([code]) == (f"line {line} of flow.py" if line else "")

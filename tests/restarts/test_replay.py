@@ -159,6 +159,18 @@ def test_a_caller_that_measures_elapsed_time_keeps_its_process(story):
     assert len([*story.ledger.folder.glob("process-*")]) == 1
 
 
+def test_a_suspended_caller_that_returns_elapsed_time_warns(story):
+    story.start("""
+        @task(suspend=True)
+        def root(folder, x):
+            began = time.time()
+            sleep(60).result()
+            return time.time() - began
+    """)
+    assert story.finish() is State.COMPLETED
+    assert "measures elapsed time in line" in story.warnings
+
+
 FILES = """
 @task
 def save(path, text):

@@ -382,6 +382,18 @@ def aborting_leaf(folder):
     if is_first(folder): abort(folder)
 
 @task
+def checking_leaf(folder):
+    is_bad = is_first(folder)
+    if is_bad: close(folder)
+    assert not is_bad
+
+@task
+def validating_leaf(folder):
+    if not folder: raise ValueError
+    close(folder)
+    if is_first(folder): raise OSError
+
+@task
 def slow_leaf(folder):
     try: work(folder)
     finally: close(folder)
@@ -462,6 +474,8 @@ OPEN = "act(folder, 'open').result()\n    "
         (OPEN + "leaf_with_block(folder).result()", True),
         (OPEN + "aborting_leaf(folder).result()", True),
         (OPEN + "fails_before_its_call(folder).result()", True),
+        (OPEN + "checking_leaf(folder).result()", True),
+        (OPEN + "validating_leaf(folder).result()", False),
         (OPEN + "plain_leaf(folder).result()", False),
         (OPEN + "closes_its_file(folder).result()", False),
         (OPEN + "file = open(os.devnull, 'w')\n    try: expose(folder)\n    finally: file.write('close')", True),

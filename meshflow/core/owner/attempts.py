@@ -6,8 +6,8 @@ Invariants:
    attempt.
 """
 
-from collections.abc import Mapping, MutableMapping, Sequence
-from typing import Any
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
 
 from meshflow.core.owner.jobs import PreparedJob
 from meshflow.core.owner.scheduler import DagScheduler
@@ -31,6 +31,16 @@ from meshflow.protocol.records import Noted, TaskEnded, TaskStarted, ValuesLost
 _DEATHS = (Cause.CRASHED, Cause.OUT_OF_MEMORY, Cause.NODE_LOST)
 
 
+class CallWaiter(NamedTuple):
+    """An attempt that waits for the end of a call (`call_handler.py`)."""
+
+    sender: NodeId
+    key: str
+    start: int
+    awaited: tuple[str, ...]
+    is_blocked: bool
+
+
 class Attempts:
     """The attempts of the dag run of `scheduler`. `names` has the names of nodes."""
 
@@ -38,8 +48,7 @@ class Attempts:
         self.names, self.max_losses = names, max_losses
         self.cancelled: dict[Attempt, None] = {}
         """Outdated attempts that were told to end, and must not be adopted later."""
-        self.waiting_callers: MutableMapping[int, Any] = {}
-        """The callers whose current attempts wait for a call (`call_handler.py`)."""
+        self.waiting_callers: dict[int, CallWaiter] = {}
         self._scheduler = scheduler
         self._fold, self._log, self._active = scheduler.fold, scheduler.log, scheduler.active
 

@@ -7,10 +7,10 @@ Invariants:
 """
 
 from collections.abc import Sequence
-from typing import NamedTuple, assert_never, cast
+from typing import assert_never, cast
 
 from meshflow.core.dispatch.dispatch import Dispatcher
-from meshflow.core.owner.attempts import Attempts
+from meshflow.core.owner.attempts import Attempts, CallWaiter
 from meshflow.core.owner.call_admission import CallAdmission
 from meshflow.core.owner.call_endings import CallEndings
 from meshflow.core.owner.loans import Loans
@@ -57,23 +57,14 @@ _UNASKED_BYTES = 4096
 """Results up to this size are sent with their ends, which saves a round trip."""
 
 
-class _Waiter(NamedTuple):
-    sender: NodeId
-    key: str
-    start: int
-    awaited: tuple[str, ...]
-    is_blocked: bool
-
-
 class CallHandler:
     """The calls of the dag run of `scheduler`."""
 
     def __init__(
         self, scheduler: DagScheduler, attempts: Attempts, dispatcher: Dispatcher, settings: OwnerSettings
     ) -> None:
-        self.waiters: dict[int, _Waiter] = {}
+        self.waiters = attempts.waiting_callers
         """The callers that wait for the end of a call."""
-        attempts.waiting_callers = self.waiters
         self._diverged: dict[int, int] = {}
         """For each caller, the last restart after which it has made a call that no earlier attempt had made."""
         self._scheduler, self._attempts, self._fold = scheduler, attempts, scheduler.fold
@@ -98,7 +89,7 @@ class CallHandler:
             if caller.restarts and (signal.action == AWAIT_CALLS or is_live):
                 self.endings.caught_up[task] = self._fold.attempts[task]
             if signal.action == AWAIT_CALLS and isinstance(request, ReadEnds) and request.start >= len(caller.ended):
-                self.waiters[task] = _Waiter(sender, signal.key, request.start, request.awaited, request.is_blocked)
+                self.waiters[task] = CallWaiter(sender, signal.key, request.start, request.awaited, request.is_blocked)
             else:
                 self._answer(sender, signal.key, self._perform(request, task, caller))
         except MeshflowError as refusal:

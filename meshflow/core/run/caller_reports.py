@@ -35,5 +35,5 @@ def caller_report(report: Finished, fold: DagRun) -> Finished:
         remark = "not retried: after its clean-up all its calls would run again, but one of them has at_most_once"
         outcome = outcome.as_permanent().with_remark(remark)
     elif has_undone and fold.history.failures[task] < fold.tasks.shapes[task].retries:
-        outcome = outcome.with_remark("it has cleaned up, so a retry repeats all its calls")
+        outcome = outcome.with_remark("it or a task below it has cleaned up, so a retry repeats all its calls")
     return with_outcome(report, outcome)

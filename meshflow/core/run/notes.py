@@ -46,7 +46,7 @@ WORDINGS = {
         "callers have restarted on nodes of version 0.4.0: ",
         "these may repeat calls and forget timeouts, so check the side effects, and upgrade the nodes",
     ),
-    Topic.REPEATED_WRITES: Wording(
+    Topic.REPEATED_CALLS: Wording(
         "the retry has repeated finished calls: ", "if their side effects must not repeat, give them at_most_once"
     ),
     Topic.OUT_OF_ORDER: Wording(

@@ -145,6 +145,10 @@ class ControlFlow:
             reached |= new
             worklist += new
 
+    def arms(self, branch: int) -> list[int]:
+        """Where a conditional jump may lead."""
+        return [*self._successors(branch, follows_exceptions=False)]
+
     def returns(self) -> list[int]:
         """The instructions that leave the function normally."""
         return [index for index, step in enumerate(self.steps) if step.opname in _RETURNS]

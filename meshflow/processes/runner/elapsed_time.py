@@ -1,10 +1,10 @@
-"""Finds conditions on elapsed time in the code of a caller, as in `while time.time() < deadline`.
+"""Finds elapsed time in the code of a caller, as in `while time.time() < deadline`.
 
-A restart reads the clock anew, so such a deadline moves, although the calls show no difference.
+A restart reads the clock anew, so a deadline moves and a duration shrinks, although the calls show no difference.
 """
 
 import dis
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from itertools import dropwhile, groupby, islice, takewhile
 from types import CodeType
 
@@ -24,21 +24,52 @@ LOGGERS = ("print", "debug", "info", "warning", "error", "exception", "progress"
 _EXITS = ("RETURN_", "RAISE_", "JUMP_FORWARD")
 _BRANCHES = ("POP_JUMP_", "JUMP_BACKWARD", "NOT_TAKEN")
 _ATTRIBUTES = ("LOAD_ATTR", "LOAD_METHOD")
+_VARIABLE_STORES = ("STORE_FAST", "STORE_DEREF")
 _PREFIXES = ("PUSH_NULL", "PRECALL", "EXTENDED_ARG")
 
 
 def condition_on_elapsed_time(functions: Iterable[CodeType]) -> str:
     """The place of a comparison that depends on two readings of a clock; empty: there is none."""
-    own = (function for function in functions if not is_installed(function.co_filename))  # Not decorators.
-    codes = [code for function in own for code in byte_code.nested(function)]
-    if all((CLOCK_NAMES | TIME_LIMITS).isdisjoint(code.co_names) for code in codes):
-        return ""
     readings = _Readings()
-    for code in codes * _ROUNDS:
+    for code in _codes_to_follow(functions):
         line = readings.follow(code)
         if line is not None:
             return place_in(code, line)
     return ""
+
+
+def use_of_elapsed_time(functions: Iterable[CodeType]) -> str:
+    """The place at which such a value is passed on, except to a log, or is returned by the first function."""
+    codes = _codes_to_follow(functions)
+    readings = _Readings()
+    for code in codes:
+        readings.follow(code)
+    places = (place_in(code, line) for code in codes for line in _uses(code, readings.timed_lines, code is codes[0]))
+    return next(places, "")
+
+
+def _codes_to_follow(functions: Iterable[CodeType]) -> list[CodeType]:
+    own = (function for function in functions if not is_installed(function.co_filename))  # Not decorators.
+    codes = [code for function in own for code in byte_code.nested(function)]
+    if all((CLOCK_NAMES | TIME_LIMITS).isdisjoint(code.co_names) for code in codes):
+        return []
+    return codes * _ROUNDS
+
+
+def _uses(code: CodeType, timed_lines: Container[tuple[CodeType, int]], is_task: bool) -> Iterator[int]:
+    is_logging = False
+    for line, group in groupby(_instructions(code), line_of):
+        steps = [*group]
+        opnames = [step.opname for step in steps]
+        is_logging |= any(step.argval in LOGGERS for step in steps[:2])
+        is_followed = opnames[-1].startswith(_VARIABLE_STORES) or (opnames[-1] == "RETURN_VALUE" and not is_task)
+        if (code, line) in timed_lines and not (is_logging or is_followed or "COMPARE_OP" in opnames):
+            yield line
+        is_logging &= "POP_TOP" not in opnames
+
+
+def _instructions(code: CodeType) -> list[dis.Instruction]:
+    return [each for each in dis.get_instructions(code) if each.opname not in _PREFIXES]
 
 
 def place_in(code: CodeType, line: int) -> str:
@@ -50,13 +81,15 @@ class _Readings:
     """The readings of clocks on which values depend. Attributes and functions are known by their names alone."""
 
     def __init__(self) -> None:
+        self.timed_lines: set[tuple[CodeType, int]] = set()
+        """Those with a value that depends on two readings."""
         self._of_attributes: dict[str, set[object]] = {}
         self._of_functions: dict[object, set[object]] = {}
         self._of_cells: dict[str, set[object]] = {}
 
     def follow(self, code: CodeType) -> int | None:
         """Returns the line of a condition on elapsed time."""
-        instructions = [each for each in dis.get_instructions(code) if each.opname not in _PREFIXES]
+        instructions = _instructions(code)
         of_variables = {name: self._of_cells[name] for name in code.co_freevars if name in self._of_cells}
         for line, group in groupby(instructions, line_of):
             steps = [*group]
@@ -86,6 +119,8 @@ class _Readings:
                     is_logged = any(each.argval in LOGGERS for each in steps[:2])
                     if not is_logged and not _only_logs(instructions, step):
                         return line
+                if len(readings) > 1:
+                    self.timed_lines.add((code, line))
         return None
 
 

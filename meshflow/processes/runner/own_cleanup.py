@@ -70,9 +70,10 @@ class OwnCleanups:
         flow = ControlFlow(code)
         counts_with = self._has_acting_exit or not _CLOSERS.isdisjoint(code.co_names)
         is_unfinished = code is self._codes[0] and flow.always_raises(0, is_uncaught=False)
+        prepared = _before_checks(flow)
         for index, step in enumerate(flow.steps):
             is_exit = counts_with and step.opname == "WITH_EXCEPT_START"
-            is_reaction = self._is_action(flow, index) and _follows_failure(flow, index)
+            is_reaction = self._is_action(flow, index) and (index in prepared or _follows_failure(flow, index))
             if is_exit or self._cleans_up(flow, index) or (is_reaction and not is_unfinished):
                 yield code, step
 
@@ -214,7 +215,7 @@ def _releases_own_file(flow: ControlFlow, index: int) -> bool:
     names = _names_in(flow, index)
     if len(names) != 1 or names[0] not in _RELEASES:
         return False
-    variables = [step.argval for step in flow.statement(index) if step.opname.startswith("LOAD_FAST")]
+    variables = _variables_in(flow, index)
     stores = [at for at, step in enumerate(flow.steps) if step.opname == "STORE_FAST" and step.argval in variables]
     return any(not _OPENERS.isdisjoint(_names_in(flow, at)) for at in stores)
 
@@ -222,6 +223,25 @@ def _releases_own_file(flow: ControlFlow, index: int) -> bool:
 def _follows_failure(flow: ControlFlow, index: int) -> bool:
     """Whether the instruction handles an exception, or comes after the decision to raise one."""
     return bool(flow.running_handlers(index)) or flow.always_raises(index, is_uncaught=False)
+
+
+def _before_checks(flow: ControlFlow) -> set[int]:
+    """The instructions that depend on a variable which a later check tests, as in `if is_bad: stop()` before
+    `assert not is_bad`."""
+    branches = [at for at, step in enumerate(flow.steps) if step.opname.startswith("POP_JUMP_")]
+    checks = [at for at in branches if any(flow.always_raises(each, is_uncaught=False) for each in flow.arms(at))]
+    found: set[int] = set()
+    for branch in {*branches} - {*checks}:
+        for check in checks:
+            if branch < check and _variables_in(flow, branch) & _variables_in(flow, check):
+                first, second = ({*flow.between([arm], [check], avoiding=branch)} for arm in flow.arms(branch))
+                found |= first ^ second if first and second else set()
+    return found
+
+
+def _variables_in(flow: ControlFlow, index: int) -> set[str]:
+    loads = [step.argval for step in flow.statement(index) if step.opname.startswith(("LOAD_FAST", "LOAD_DEREF"))]
+    return {name for each in loads for name in (each if isinstance(each, tuple) else (each,))}
 
 
 def _names_in(flow: ControlFlow, index: int) -> list[str]:

@@ -291,7 +291,7 @@ class Replay:
             self._tell(Topic.DIVERGED, "/extra", f"has called {name!r} where it had called {expected.name!r}")
 
     def report_elapsed_time(self, place: str) -> None:
-        """The caller has a condition on elapsed time at this place. After a failure, a deadline should begin anew."""
+        """The caller uses elapsed time at this place. After a failure, a deadline should begin anew."""
         if not all(call.is_before_failure for call in self.calls.values()):
             self._tell(Topic.DIVERGED, "/clock", f"measures elapsed time in {place}, which has begun anew")
 

@@ -34,7 +34,7 @@ from meshflow.processes.runner.call_requests import CallRequests, Identity
 from meshflow.processes.runner.call_roles import Block, Checkpoint, Role, is_last_call_of, role_of_call
 from meshflow.processes.runner.call_settings import CallSettings
 from meshflow.processes.runner.caller_termination import is_in_call_code
-from meshflow.processes.runner.elapsed_time import condition_on_elapsed_time
+from meshflow.processes.runner.elapsed_time import condition_on_elapsed_time, use_of_elapsed_time
 from meshflow.processes.runner.ended_calls import EndedCalls
 from meshflow.processes.runner.guarded_calls import GuardedCalls
 from meshflow.processes.runner.owner_channel import CallClient, CallsRefused, OwnerChannel, RunStopping
@@ -132,8 +132,11 @@ class TaskCaller:
 
         self._ends.await_void_calls()
         replay = Replay(name, self._owner.past_calls if self._ends.keeps_facts else list, self._owner.warn)
-        if self._timed_place:
-            replay.report_elapsed_time(self._timed_place)
+        place = self._timed_place
+        with _unobserved():
+            place = place or use_of_elapsed_time(self._describer.own_code)
+        if place:
+            replay.report_elapsed_time(place)
         return replay
 
     @cached_property
