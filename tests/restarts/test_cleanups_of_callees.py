@@ -170,3 +170,52 @@ def test_a_failed_call_waits_for_the_cleanup_of_its_open_calls(story, retries):
         story.finish()
         story.run = story.run.retry()
     assert (story.finish(fail=False), story.effects) == (State.COMPLETED, "charge refund charge ship")
+
+
+@pytest.mark.parametrize("retries", [0, 1])
+def test_a_fallback_of_the_callee_only_warns(story, retries):
+    inner = (
+        "try: decline(folder).result()\n    except Declined: act(folder, 'mail').result()\n    "
+    inner += "once(folder).result()"
+    )
+    story.start(ORDER.format(retries=retries, inner=inner, body=CHARGE + "inner(folder).result()"))
+    state, effects, warnings = finish_with_retry(story, retries)
+    assert (state, effects.count("charge")) == (State.COMPLETED, 1)
+    assert "after their own clean-up" in warnings
+
+
+@pytest.mark.parametrize("inner", ["monitor(folder).result()", "with open(os.devnull): monitor(folder).result()"])
+def test_a_stopping_run_lets_a_cleanup_cancel_a_monitor(story, inner):
+    body = "call = middle(folder)\n    try: wait_for('never').result()\n    "
+    body += "finally: call.cancel(); act(folder, 'close').result()"
+    monitor = "@task\ndef monitor(folder, *, context):\n    write(folder, context, 'watch'); time.sleep(1e6)\n"
+    story.start(monitor + ORDER.format(retries=0, inner=inner, body=body))
+    story.mesh.work_until(lambda: story.effects == "watch")
+    story.run.stop()
+    story.finish()
+    assert story.effects == "watch close"
+
+
+def test_a_failed_task_in_a_cleanup_cancels_its_calls(story):
+    inner = "wait_for('never'); decline(folder).result()"
+    body = "try: pass\n    finally:\n        with contextlib.suppress(Declined): inner(folder).result()"
+    story.start(ORDER.format(retries=0, inner=inner, body=body))
+    assert story.finish() is State.COMPLETED
+
+
+def test_a_callee_cleans_up_although_its_restarted_caller_has_failed_before_the_call(story):
+    inner = "try: act(folder, 'open').result(); wait_for('never').result()\n    finally: sleep(30).result(); " + REFUND
+    body = "with contextlib.suppress(Declined): lost(folder).result()\n    act(folder, 'close').result()"
+    lost = "@task\ndef lost(folder):\n    if count(folder, 'open'): raise Declined\n    inner(folder).result()\n"
+    story.start(lost + ORDER.format(retries=0, inner=inner, body=body))
+    story.restart_at("never")
+    assert (story.finish(), story.effects) == (State.COMPLETED, "open refund close")
+
+
+def test_debug_replays_a_call_that_has_waited_for_a_cleanup(story):
+    body = "try: fails_beside(folder).result()\n    except Declined: raise OSError('has caught it')"
+    story.start(ORDER.format(retries=0, inner=WAITS, body=body))
+    story.reach("never")
+    assert story.finish(fail=True) is State.FAILED
+    with pytest.raises(OSError, match="has caught it"):
+        story.run.debug("root")

@@ -1,3 +1,5 @@
+from types import CodeType
+
 import pytest
 
 from meshflow.processes.runner.elapsed_time import condition_on_elapsed_time, use_of_elapsed_time
@@ -57,10 +59,13 @@ def test_only_a_comparison_of_two_readings_counts(lines, line):
         (["passed = time() - began", "log.info(", "  'took %s',", "  passed,", ")", "return x"], None),
         (["print(f'{time() - began:.1f} s')", "return x"], None),
         (["if time() - began > 5: print(x)"], None),
+        (["logging.getLogger(x).info('%s', time() - began if x else 0)"], None),
+        (["passed = round(", "  time() - began,", ")", "print(passed)"], None),
+        (["report = {'error': x}", "return time() - began"], 5),
         (["return now().result() - x"], None),
     ],
 )
 def test_elapsed_time_counts_unless_it_is_only_logged(lines, line):
     source = "\n  ".join(["def caller(x):", "began = time()", "poll().result()", *lines])
-    (code,) = [each for each in compile(source, "/project/flow.py", "exec").co_consts if each is not None]
+    (code,) = [each for each in compile(source, "/project/flow.py", "exec").co_consts if isinstance(each, CodeType)]
     assert use_of_elapsed_time([code]) == (f"line {line} of flow.py" if line else "")

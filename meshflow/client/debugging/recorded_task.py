@@ -138,10 +138,13 @@ class _Fold(DagRun):
             with suppress(KeyError):  # The task has not started, and a parent or one of its instances has no result.
                 self.given[entry.task] = self.inputs(entry.task)
         super()._become_final(entry, cause)
-        if (call := self.calls.of_task.get(entry.task)) and not call.open_count and self._is_noted(call.caller):
-            made = self._call_entries[call.caller, call.key]
-            recorded = RecordedCall(describe_end(self, call, sys.maxsize), lists_of(made.spec))
-            self.recorded_calls.setdefault(call.caller, {})[made.site] = recorded
+        task = entry.task
+        while self.states[task].is_final and (call := self.calls.of_task.get(task)) and not call.open_count:
+            if self._is_noted(call.caller):
+                made = self._call_entries[call.caller, call.key]
+                recorded = RecordedCall(describe_end(self, call, sys.maxsize), lists_of(made.spec))
+                self.recorded_calls.setdefault(call.caller, {})[made.site] = recorded
+            task = call.caller  # The call of a failed caller may have waited for this one.
 
 
 class Caller(NamedTuple):

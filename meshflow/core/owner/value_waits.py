@@ -162,13 +162,14 @@ class ValueWaits:
 
     def _take_turn(self, task: int) -> bool:
         """Whether the wait may end now. An orphaned wait is put aside, unless no attempt will find it: its call is
-        void, or cleans up after an ended caller."""
+        void, or it is part of a clean-up below an ended caller."""
         if not self._is_waiting(task):
             return False
         calls, above = self._fold.calls, task
+        is_cleanup = task in calls.of_task and calls.of_task[task].is_cleanup
         while (call := calls.of_task.get(above)) is not None:
             above = call.caller
-            is_left = call.is_void or (call.is_cleanup and self._fold.states[above].is_final)
+            is_left = call.is_void or (is_cleanup and self._fold.states[above].is_final)
             if calls.is_orphaned(call) and not is_left:
                 self._orphans[task] = None
                 return False

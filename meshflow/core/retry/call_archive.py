@@ -13,7 +13,14 @@ from meshflow.core.retry.history import History
 from meshflow.core.retry.undone_calls import CLEANED_UP_BY_CALLEE, RELEASED, MadeCall, UndoneCalls
 from meshflow.core.retry.updated_files import expect_last_updates
 from meshflow.core.run.call_paths import call_path, instance_paths, split_root
-from meshflow.core.run.caught_failures import CallSummary, caught_failures, has_cleaned_up, is_undone_by_callee
+from meshflow.core.run.caught_failures import (
+    CallSummary,
+    Undoing,
+    caught_failures,
+    has_cleaned_up,
+    is_undone_by_callee,
+    undoing_of,
+)
 from meshflow.core.run.task_table import AttemptRow, attempt_rows
 from meshflow.ids import NO_NODE, RunId
 from meshflow.protocol.earlier_calls import EarlierCall, EarlierCalls, EarlierTask
@@ -61,10 +68,10 @@ class CallArchive:
         """The last call with each key, and its tasks, by their callers."""
         self._failures: dict[int, AttemptRow] = {}
         self._with_instruments: dict[int, None] = {}
-        self._undoing: dict[int, None] = {}
-        """The failed callers that have cleaned up, maybe for calls of the callers above them."""
+        self._undoing: dict[int, Undoing] = {}
+        """Of the failed callers."""
         self._undone_by_callees: dict[int, None] = {}
-        """The callers above them that must start afresh."""
+        """The callers that must start afresh because of these."""
         self._turn = 0
         self._waits: dict[int, ValueWait] = {}
         self._renewed: dict[str, None] = {}
@@ -204,9 +211,8 @@ class CallArchive:
         latest = self._latest[caller]
         view = self._table.tasks[caller]
         summaries = [self._summary(entry, tasks) for entry, tasks in latest.values()]
-        may_have_undone = any(each.undoes_earlier or (each.facts and each.facts.may_undo) for each in summaries)
-        if may_have_undone and view.state is not State.COMPLETED:
-            self._undoing[caller] = None
+        if view.state is not State.COMPLETED:
+            self._undoing[caller] = undoing_of(summaries, view.outcome)
         if is_undone_by_callee(summaries, view.outcome):
             self._undone_by_callees[caller] = None
         if all(each.facts for each in summaries) and not has_cleaned_up(summaries, view.outcome):
@@ -224,9 +230,11 @@ class CallArchive:
         has_completed = all(self._table.tasks[task].state is State.COMPLETED for task in tasks)
         is_wait = self._logged[tasks[0]].is_wait
         has_effects = has_completed and not is_wait
-        undoes_earlier = any(task in self._undoing for task in tasks) or self._has_cleaned_up_after_failure(tasks)
+        undoing = max(self._undoing.get(task, Undoing.NONE) for task in tasks)
+        if self._has_cleaned_up_after_failure(tasks):
+            undoing = Undoing.CLEANED_UP
         name = self.calls[self.paths[entry.caller]][entry.site].name
-        return CallSummary(entry.key, name, entry.facts, not has_completed, has_effects, is_wait, undoes_earlier)
+        return CallSummary(entry.key, name, entry.facts, not has_completed, has_effects, is_wait, undoing)
 
     def _note_fallbacks(self, caller: int) -> None:
         """None of its calls in this log has undone others."""

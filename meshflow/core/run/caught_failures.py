@@ -6,10 +6,20 @@ cleaned up is overtaken too, because it may have undone the calls before it.
 """
 
 from collections.abc import Iterable, Sequence
+from enum import IntEnum
 from typing import NamedTuple
 
 from meshflow.protocol.call_facts import CallFacts
 from meshflow.protocol.outcomes import Cause, Outcome
+
+
+class Undoing(IntEnum):
+    """Whether a failed task, or one below it, has undone anything."""
+
+    NONE = 0
+    POSSIBLE = 1
+    """Only a fallback may have."""
+    CLEANED_UP = 2
 
 
 class CallSummary(NamedTuple):
@@ -23,8 +33,8 @@ class CallSummary(NamedTuple):
     has_completed: bool
     """False for waits, which have no effects."""
     is_wait: bool
-    undoes_earlier: bool
-    """Whether it has failed, and a task in or below it has cleaned up."""
+    undoing: Undoing
+    """`NONE`, unless it has failed."""
 
 
 class CaughtFailures(NamedTuple):
@@ -42,7 +52,7 @@ def caught_failures(calls: Sequence[CallSummary], outcome: Outcome) -> CaughtFai
     seen = [key for call in calls[: last + 1] if call.facts for key in call.facts.seen_failures]
     overtaken = {key: None for key in seen if key in failed}
     has_other_cause = outcome.cause is not Cause.RAISED or (bool(outcome.task) and len(failed) > len(overtaken))
-    undoing = _undoing(calls)
+    undoing = _undoing(calls, Undoing.POSSIBLE)
     if has_other_cause:
         return CaughtFailures(overtaken | undoing, overtaken)
     # The caller may have raised because of any of them, unless it has repeated the call with success.
@@ -57,7 +67,7 @@ def has_undone(calls: Sequence[CallSummary], outcome: Outcome) -> bool:
 
 def is_undone_by_callee(calls: Sequence[CallSummary], outcome: Outcome) -> bool:
     """Whether a retry of such a caller repeats a call that may have undone the calls before it."""
-    undoing = _undoing(calls)
+    undoing = _undoing(calls, Undoing.CLEANED_UP)
     return bool(undoing) and not undoing.keys() <= caught_failures(calls, outcome).kept.keys()
 
 
@@ -71,16 +81,24 @@ def has_cleaned_up(calls: Sequence[CallSummary], outcome: Outcome) -> bool:
     return facts[-1].may_undo or any(each.is_cleanup for each in facts) or caught.kept != caught.overtaken
 
 
+def undoing_of(calls: Sequence[CallSummary], outcome: Outcome) -> Undoing:
+    """What such a caller means for the calls of the callers above it."""
+    if has_cleaned_up(calls, outcome):
+        return Undoing.CLEANED_UP
+    has_fallback = any(call.facts is not None and call.facts.may_undo for call in calls)
+    return max([Undoing.POSSIBLE if has_fallback else Undoing.NONE, *(call.undoing for call in calls)])
+
+
 def _content(key: str) -> str:
     return key.partition(".")[0]
 
 
-def _undoing(calls: Iterable[CallSummary]) -> dict[str, None]:
+def _undoing(calls: Iterable[CallSummary], least: Undoing) -> dict[str, None]:
     """The failed calls that may have cleaned up for earlier ones. The rounds of a loop over one task stand alone."""
     found: dict[str, None] = {}
     completed: dict[str, None] = {}
     for call in calls:
-        if call.undoes_earlier and any(name != call.name for name in completed):
+        if call.undoing >= least and any(name != call.name for name in completed):
             found[call.key] = None
         if call.has_completed:
             completed[call.name] = None

@@ -5,8 +5,8 @@ processes, and unique names in the run.
 
 Invariants:
 1. A caller has at most one call with each key, apart from superseded calls.
-2. A call ends when all its tasks and their instances have ended, and the open calls of a failed one too, because these
-   may clean up. The order of these ends follows from the log.
+2. A call ends when all its tasks and their instances have ended, and those calls of a failed one that may still clean
+   up. The order of these ends follows from the log.
 3. After a failed attempt of the caller, its failed calls are superseded, unless they have `at_most_once` or are
    kept (`caught_failures.py`). If the attempt may have undone anything, all its calls are *void* instead.
 4. When a caller must start again, its calls are *orphaned*. An open call stays so until the new attempt finds it, or
@@ -19,7 +19,7 @@ from functools import lru_cache
 from typing import assert_never
 
 from meshflow.core.run.call_paths import call_path
-from meshflow.core.run.caught_failures import CallSummary, caught_failures, has_undone
+from meshflow.core.run.caught_failures import CallSummary, Undoing, caught_failures, has_undone, undoing_of
 from meshflow.core.run.needs import RunNeeds, with_lender
 from meshflow.protocol import wire
 from meshflow.protocol.call_facts import CallFacts, ResourceHold
@@ -34,6 +34,7 @@ from meshflow.protocol.noted_adapter import (
     CallFound,
     CallsVoided,
 )
+from meshflow.protocol.outcome_adapter import read_outcome
 from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State, TaskCalled, TaskEnded, Value
 from meshflow.protocol.structs import Struct, field
@@ -107,6 +108,8 @@ class Call(Struct, frozen=False):
     survives_cancel: bool
     """Whether it cleans up, or is below such a call, and so runs in a cancelled run."""
     label: str = ""
+    callers: list[int] = field(default_factory=list)
+    """Those of its tasks and instances that have made calls."""
     has_failure: bool = False
     is_superseded: bool = False
     is_dropped: bool = False
@@ -121,8 +124,8 @@ class Call(Struct, frozen=False):
     """Whether its caller was ending when it ended."""
     is_after_stop: bool = False
     """Whether the run was stopping when it ended."""
-    has_cleaned_up: bool = False
-    """Whether one of its tasks has cleaned up for another, or has not completed after a clean-up below it."""
+    undoing: Undoing = Undoing.NONE
+    """Of its failed callers. A task that cleans up for the others counts too."""
     is_overtaken: bool = False
     has_wait_below: bool = False
     made_turn: int = 0
@@ -131,11 +134,6 @@ class Call(Struct, frozen=False):
     cancelled_turn: int = 0
     cancelled_at: float = 0.0
     """As in `PastCall`."""
-
-    @property
-    def undoes_earlier(self) -> bool:
-        """As in `CallSummary`. Version 0.4.0 has kept the calls before it."""
-        return self.has_failure and self.has_cleaned_up and self.facts is not None
 
     @property
     def outlasts_ending(self) -> bool:
@@ -169,8 +167,10 @@ class Caller(Struct, frozen=False):
     """Whether no call below it has `at_most_once`."""
     ending: Outcome | None = None
     """With which it ends after its clean-up; None: it goes on."""
-    is_outlived: bool = False
-    """Whether it has ended without a result, and its own call still waits for its open calls (invariant 2)."""
+    outliving: dict[str, None] | None = None
+    """After it has failed, the keys of the calls for which its own call waits (invariant 2); None: it does not wait."""
+    has_started_afresh: bool = False
+    """Whether a retry has, after a clean-up."""
 
     def next_turn(self) -> int:
         """Count an event."""
@@ -181,12 +181,6 @@ class Caller(Struct, frozen=False):
     def has_void_calls(self) -> bool:
         """Whether any of these is still open."""
         return bool(self.open) and next(iter(self.open.values())).is_void
-
-    @property
-    def has_cleaned_up(self) -> bool:
-        """Whether any of its attempts, or a failed call, may have undone anything."""
-        calls = (*self.ended, *self.open.values())
-        return any(call.undoes_earlier or (call.facts is not None and call.facts.may_undo) for call in calls)
 
     @property
     def has_unwound(self) -> bool:
@@ -249,6 +243,8 @@ class TaskCalls:
             survives_cancel=(entry.facts is not None and entry.facts.is_cleanup) or self.survives_cancel(entry.caller),
             attempt=attempt,
         )
+        if entry.caller not in self.callers and entry.caller in self.of_task:
+            self.of_task[entry.caller].callers.append(entry.caller)
         caller = self.callers.setdefault(entry.caller, Caller(first_attempt=attempt))
         if call.key in caller.by_key:  # Version 0.4.0 has superseded more calls.
             caller.by_key[call.key].is_superseded = True
@@ -396,25 +392,36 @@ class TaskCalls:
             self.renewed[call.root] = None
         if mapped == call.result:
             self.values[end.task] = end.value
-        call.has_cleaned_up |= self.specs[mapped].always and end.attempt > 0
-        if end.state not in (State.COMPLETED, State.SKIPPED):
+        if self.specs[mapped].always and end.attempt:
+            call.undoing = Undoing.CLEANED_UP
+        has_result = end.state in (State.COMPLETED, State.SKIPPED)
+        if not has_result:
             self.failures[end.task] = end
             call.has_failure |= end.state is not State.STOPPED or not end.attempt
-            if end.task in self.callers:
-                self.callers[end.task].is_outlived = call.facts is not None
-        if end.task in self.callers and self.callers[end.task].is_outlived:
+        if not has_result and end.task in self.callers and call.facts is not None:  # Version 0.4.0 has not waited.
+            caller = self.callers[end.task]
+            caller.outliving = {key: None for key, each in caller.open.items() if self._may_clean_up(each)}
             self._unwind(end.task, end.ended_at)
         else:
             self._count_end(call, end.ended_at)
             self._unwind(call.caller, end.ended_at)
 
+    def _may_clean_up(self, open_call: Call) -> bool:
+        worklist = [open_call]
+        for call in worklist:
+            if call.outlasts_ending or any(task in self.with_handlers for task in call.callers):
+                return True
+            worklist += [each for task in call.callers for each in self.callers[task].open.values()]
+        return False
+
     def _unwind(self, task: int, ended_at: float) -> None:
-        """An outlived caller counts as ended with its last open call. So may the callers above it."""
+        """Invariant 2, for a caller and those above it."""
         caller = self.callers[task]
-        while caller.is_outlived and not caller.open:
-            caller.is_outlived = False
+        while caller.outliving is not None and not caller.outliving:
+            caller.outliving = None
             call = self.of_task[task]
-            call.has_cleaned_up |= caller.has_cleaned_up
+            below = undoing_of([*map(self._summary, caller.made)], read_outcome(self.failures[task]))
+            call.undoing = Undoing.CLEANED_UP if caller.has_started_afresh else max(call.undoing, below)
             self._count_end(call, ended_at)
             task = call.caller
             caller = self.callers[task]
@@ -426,6 +433,8 @@ class TaskCalls:
         if call.open_count or caller.open.get(call.key) is not call:
             return
         caller.ended.append(caller.open.pop(call.key))
+        if caller.outliving is not None:
+            caller.outliving.pop(call.key, None)
         call.ended_turn = caller.next_turn()
         call.ended_at = ended_at
         call.is_after_stop = self._is_stopping
@@ -449,6 +458,7 @@ class TaskCalls:
         caller.ending = None
         caller.failed_turn = caller.turn
         if self.has_undone(task, outcome):
+            caller.has_started_afresh = True
             self._void(task)
         current = [call for call in caller.made if not call.is_superseded]
         caught = caught_failures([*map(self._summary, current)], outcome)
@@ -473,7 +483,8 @@ class TaskCalls:
         is_wait = bool(self.specs[call.result].wait_name)
         has_completed = bool(call.ended_turn) and not call.has_failure and not is_wait
         name = call.local_names[self.specs[call.result].name]
-        return CallSummary(call.key, name, call.facts, call.has_failure, has_completed, is_wait, call.undoes_earlier)
+        undoing = call.undoing if call.has_failure and call.facts is not None else Undoing.NONE
+        return CallSummary(call.key, name, call.facts, call.has_failure, has_completed, is_wait, undoing)
 
     def _void(self, task: int) -> None:
         caller = self.callers[task]

@@ -25,6 +25,7 @@ _EXITS = ("RETURN_", "RAISE_", "JUMP_FORWARD")
 _BRANCHES = ("POP_JUMP_", "JUMP_BACKWARD", "NOT_TAKEN")
 _ATTRIBUTES = ("LOAD_ATTR", "LOAD_METHOD")
 _VARIABLE_STORES = ("STORE_FAST", "STORE_DEREF")
+_CONSTANT_RETURN = ("LOAD_CONST", "RETURN_VALUE", "RETURN_CONST")
 _PREFIXES = ("PUSH_NULL", "PRECALL", "EXTENDED_ARG")
 
 
@@ -57,15 +58,24 @@ def _codes_to_follow(functions: Iterable[CodeType]) -> list[CodeType]:
 
 
 def _uses(code: CodeType, timed_lines: Container[tuple[CodeType, int]], is_task: bool) -> Iterator[int]:
-    is_logging = False
-    for line, group in groupby(_instructions(code), line_of):
-        steps = [*group]
-        opnames = [step.opname for step in steps]
-        is_logging |= any(step.argval in LOGGERS for step in steps[:2])
-        is_followed = opnames[-1].startswith(_VARIABLE_STORES) or (opnames[-1] == "RETURN_VALUE" and not is_task)
-        if (code, line) in timed_lines and not (is_logging or is_followed or "COMPARE_OP" in opnames):
-            yield line
-        is_logging &= "POP_TOP" not in opnames
+    for statement in _statements(code):
+        end = statement[-1].opname
+        is_followed = end.startswith(_VARIABLE_STORES) or (end == "RETURN_VALUE" and not is_task)
+        is_logged = any(step.opname in ("LOAD_GLOBAL", *_ATTRIBUTES) and step.argval in LOGGERS for step in statement)
+        is_constant = all(step.opname in _CONSTANT_RETURN for step in statement)
+        for line, steps in () if is_followed or is_logged or is_constant else groupby(statement, line_of):
+            if (code, line) in timed_lines and all(step.opname != "COMPARE_OP" for step in steps):
+                yield line
+
+
+def _statements(code: CodeType) -> Iterator[list[dis.Instruction]]:
+    """A condition belongs to the statement after it."""
+    statement: list[dis.Instruction] = []
+    for step in _instructions(code):
+        statement.append(step)
+        if step.opname.startswith(("POP_TOP", "STORE_", "RETURN_")):
+            yield statement
+            statement = []
 
 
 def _instructions(code: CodeType) -> list[dis.Instruction]:

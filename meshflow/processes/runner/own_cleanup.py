@@ -8,7 +8,7 @@ import dis
 from collections.abc import Iterable, Iterator, Sequence
 from functools import cache, lru_cache
 from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
-from itertools import chain, dropwhile
+from itertools import chain, dropwhile, pairwise
 from types import CodeType
 
 from meshflow.interpreter import byte_code
@@ -32,7 +32,8 @@ _OPENERS = frozenset(("open", "connect", "cursor", "tqdm", "File", "Dataset"))
 _RELEASES = frozenset(("close", "flush", "commit", "rollback"))
 """A function that has got an object from an opener only undoes its own start with these methods."""
 
-_NAMES = ("LOAD_GLOBAL", "LOAD_ATTR", "LOAD_METHOD")
+_ATTRIBUTES = ("LOAD_ATTR", "LOAD_METHOD")
+_NAMES = ("LOAD_GLOBAL", *_ATTRIBUTES)
 
 _Found = tuple[CodeType, dis.Instruction]
 
@@ -215,7 +216,7 @@ def _releases_own_file(flow: ControlFlow, index: int) -> bool:
     names = _names_in(flow, index)
     if len(names) != 1 or names[0] not in _RELEASES:
         return False
-    variables = _variables_in(flow, index)
+    variables = [step.argval for step in flow.statement(index) if step.opname.startswith("LOAD_FAST")]
     stores = [at for at, step in enumerate(flow.steps) if step.opname == "STORE_FAST" and step.argval in variables]
     return any(not _OPENERS.isdisjoint(_names_in(flow, at)) for at in stores)
 
@@ -226,22 +227,26 @@ def _follows_failure(flow: ControlFlow, index: int) -> bool:
 
 
 def _before_checks(flow: ControlFlow) -> set[int]:
-    """The instructions that depend on a variable which a later check tests, as in `if is_bad: stop()` before
+    """The instructions that depend on a value which a later check tests, as in `if is_bad: stop()` before
     `assert not is_bad`."""
-    branches = [at for at, step in enumerate(flow.steps) if step.opname.startswith("POP_JUMP_")]
-    checks = [at for at in branches if any(flow.always_raises(each, is_uncaught=False) for each in flow.arms(at))]
+    tested = {at: _values_in(flow, at) for at, step in enumerate(flow.steps) if step.opname.startswith("POP_JUMP_")}
+    checks = [at for at in tested if any(flow.always_raises(arm, is_uncaught=False) for arm in flow.arms(at))]
     found: set[int] = set()
-    for branch in {*branches} - {*checks}:
-        for check in checks:
-            if branch < check and _variables_in(flow, branch) & _variables_in(flow, check):
-                first, second = ({*flow.between([arm], [check], avoiding=branch)} for arm in flow.arms(branch))
-                found |= first ^ second if first and second else set()
+    for branch in tested.keys() - checks:
+        if related := [check for check in checks if check > branch and tested[check] & tested[branch]]:
+            first, second = ({*flow.between([arm], related, avoiding=branch)} for arm in flow.arms(branch))
+            found |= first ^ second if first and second else set()
     return found
 
 
-def _variables_in(flow: ControlFlow, index: int) -> set[str]:
-    loads = [step.argval for step in flow.statement(index) if step.opname.startswith(("LOAD_FAST", "LOAD_DEREF"))]
-    return {name for each in loads for name in (each if isinstance(each, tuple) else (each,))}
+def _values_in(flow: ControlFlow, index: int) -> set[str]:
+    """The variables that a statement reads, each with the attribute that it takes from them."""
+    found: set[str] = set()
+    for step, following in pairwise(flow.statement(index)):
+        if step.opname.startswith(("LOAD_FAST", "LOAD_DEREF")):
+            *others, last = step.argval if isinstance(step.argval, tuple) else (step.argval,)
+            found.update(others, [f"{last}.{following.argval}" if following.opname in _ATTRIBUTES else last])
+    return found
 
 
 def _names_in(flow: ControlFlow, index: int) -> list[str]:
