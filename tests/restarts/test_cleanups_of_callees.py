@@ -174,10 +174,8 @@ def test_a_failed_call_waits_for_the_cleanup_of_its_open_calls(story, retries):
 
 @pytest.mark.parametrize("retries", [0, 1])
 def test_a_fallback_of_the_callee_only_warns(story, retries):
-    inner = (
-        "try: decline(folder).result()\n    except Declined: act(folder, 'mail').result()\n    "
+    inner = "try: decline(folder).result()\n    except Declined: act(folder, 'mail').result()\n    "
     inner += "once(folder).result()"
-    )
     story.start(ORDER.format(retries=retries, inner=inner, body=CHARGE + "inner(folder).result()"))
     state, effects, warnings = finish_with_retry(story, retries)
     assert (state, effects.count("charge")) == (State.COMPLETED, 1)
@@ -219,3 +217,27 @@ def test_debug_replays_a_call_that_has_waited_for_a_cleanup(story):
     assert story.finish(fail=True) is State.FAILED
     with pytest.raises(OSError, match="has caught it"):
         story.run.debug("root")
+
+
+@pytest.mark.parametrize("call", ["expose(folder)", "expose.map([folder])", "middle(folder)"])
+@pytest.mark.parametrize("cancels_run", [False, True])
+def test_a_cancelled_task_finishes_its_own_cleanup_first(story, call, cancels_run):
+    expose = """
+@task
+def expose(folder, *, context):
+    try:
+        write(folder, context, "expose")
+        time.sleep(1e6)
+    finally:
+        time.sleep(0.3)
+        write(folder, context, "halt")
+"""
+    body = f"call = {call}\n    try: wait_for('go').result(); call.cancel()\n    finally: act(folder, 'close').result()"
+    story.start(expose + ORDER.format(retries=0, inner="expose(folder).result()", body=body))
+    story.mesh.work_until(lambda: story.effects == "expose")
+    if cancels_run:
+        story.run.cancel()
+    else:
+        story.run.send("go", 1)
+    story.finish()
+    assert story.effects == "expose halt close"

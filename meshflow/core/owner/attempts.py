@@ -9,6 +9,7 @@ Invariants:
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
+from meshflow.core.owner.dying_attempts import DyingAttempts
 from meshflow.core.owner.jobs import PreparedJob
 from meshflow.core.owner.scheduler import DagScheduler
 from meshflow.core.owner.stop_notices import stop_messages
@@ -49,6 +50,7 @@ class Attempts:
         self.cancelled: dict[Attempt, None] = {}
         """Outdated attempts that were told to end, and must not be adopted later."""
         self.waiting_callers: dict[int, CallWaiter] = {}
+        self.dying = DyingAttempts(scheduler.fold.calls)
         self._scheduler = scheduler
         self._fold, self._log, self._active = scheduler.fold, scheduler.log, scheduler.active
 

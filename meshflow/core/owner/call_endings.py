@@ -3,7 +3,7 @@
 Invariants:
 1. That a caller must end is in the log. So the caller cleans up even if it must first start again.
 2. The open calls of an ending or ended caller are cancelled, except those that clean up. In a stopping run, the calls
-   of an ended caller finish, unless it was cancelled or cleans up.
+   of an ended caller finish, unless it is part of a clean-up, or was cancelled before one.
 3. A restarted caller gets no SIGTERM while it replays, because it would clean up after an earlier part of its work.
 4. A cancelled run ends, even if its clean-up does not.
 """
@@ -56,8 +56,8 @@ class CallEndings:
         if fold.stop is Stop.CANCEL and task in fold.calls.with_handlers and not fold.is_cleanup(task):
             self.end_caller(task, Outcome(Cause.KILLED, "cancelled"))
         if fold.states[task].is_final:
-            is_cancelled = fold.stop is Stop.STOP and fold.states[task] is State.CANCELLED
-            cancels = fold.stop is Stop.NONE or is_cancelled or fold.is_cleanup(task)
+            precedes_cleanup = fold.states[task] is State.CANCELLED and bool(fold.calls.with_handlers)
+            cancels = fold.stop is Stop.NONE or precedes_cleanup or fold.is_cleanup(task)
             unwanted = [call for call in caller.open.values() if cancels and not call.outlasts_ending]
             why = f"its caller {name!r} has ended"
         elif caller.ending is not None:
@@ -95,6 +95,7 @@ class CallEndings:
         self._scheduler.record(with_outcome(end, outcome))
         if running:
             self._attempts.cancel(running[:1], running[1])
+            self._attempts.dying.add(*running)
 
     def limit_cleanup(self, now: float) -> None:
         """Invariant 4. The run is cancelled."""

@@ -88,12 +88,19 @@ class CallHandler:
             is_live = isinstance(request, StartCall) or (isinstance(request, ReadEnds) and request.has_caught_up)
             if caller.restarts and (signal.action == AWAIT_CALLS or is_live):
                 self.endings.caught_up[task] = self._fold.attempts[task]
-            if signal.action == AWAIT_CALLS and isinstance(request, ReadEnds) and request.start >= len(caller.ended):
+            if (
+                signal.action == AWAIT_CALLS
+                and isinstance(request, ReadEnds)
+                and self._must_wait(task, caller, request)
+            ):
                 self.waiters[task] = CallWaiter(sender, signal.key, request.start, request.awaited, request.is_blocked)
             else:
                 self._answer(sender, signal.key, self._perform(request, task, caller))
         except MeshflowError as refusal:
             self._scheduler.log.add(then=[Send(sender, SignalAnswer(signal.key, None, str(refusal)))])
+
+    def _must_wait(self, task: int, caller: Caller, request: ReadEnds) -> bool:
+        return request.start >= len(caller.ended) or self._attempts.dying.delays(task)
 
     def _warn_of_old_node(self, node: NodeId) -> None:
         member = self._dispatcher.members.get(node)
@@ -115,7 +122,8 @@ class CallHandler:
                     self._update_orphans(request, task, caller)
                 return CallStarted(self._start(request, task, caller), has_ended, caller.ending is not None)
             case ReadEnds(start=0):
-                return replace(self._ends(caller, 0), earlier=self._order_key(task), salt=self._loans.salt(task))
+                ends = replace(self._ends(caller, 0), earlier=self._order_key(task), salt=self._loans.salt(task))
+                return replace(ends, has_void_calls=ends.has_void_calls or self._attempts.dying.delays(task))
             case ReadEnds(start=start):
                 return self._ends(caller, start)
             case ReadValues(key=key, start=start):
@@ -216,19 +224,27 @@ class CallHandler:
             keeps_facts=True,
         )
 
-    def advance(self) -> None:
-        """Tell the waiting callers of new ends, and cancel the calls of ended callers."""
+    def advance(self, now: float) -> None:
+        """Cancel the calls of ended callers, and tell the waiting callers of new ends."""
         fold = self._fold
+        dying = self._attempts.dying
+        dying.advance(now)
+        changed: dict[int, None] = {}
         while fold.calls.changed:
             task, _ = fold.calls.changed.popitem()
+            changed[task] = None
             if self._scheduler.suspended_callers:
                 self._scheduler.suspended_callers.note_change(task)
-            caller, waiter = fold.calls.callers[task], self.waiters.pop(task, None)
             if task in fold.calls.holds:
                 self._loans.update(task)
-            self.endings.update(task, caller)
-            if waiter is not None and not fold.states[task].is_final:
-                self._answer(waiter.sender, waiter.key, self._ends(caller, waiter.start))
+            self.endings.update(task, fold.calls.callers[task])
+        dying.advance(now)
+        for task in changed:
+            if fold.states[task].is_final:
+                self.waiters.pop(task, None)
+            elif task in self.waiters and not dying.delays(task):
+                waiter = self.waiters.pop(task)
+                self._answer(waiter.sender, waiter.key, self._ends(fold.calls.callers[task], waiter.start))
 
 
 def _is_sleep(request: StartCall) -> bool:

@@ -281,8 +281,8 @@ class DagOwner:
             self.calls.endings.limit_cleanup(now)
         if self.fold.history.timeouts:
             self._end_late_callers(self.fold.history.timeouts.pop_due(now + self.scheduler.wall_offset_s))
-        if self.fold.calls.changed:
-            self.calls.advance()
+        if self.fold.calls.changed or now >= self._attempts.dying.give_up_at:
+            self.calls.advance(now)
         self.scheduler.release_due(now)
         if ranks := self._ranking.update(now):
             self._dispatcher.rerank(self.run, ranks)
@@ -308,7 +308,7 @@ class DagOwner:
         if self.fold.history.timeouts:
             due = min(due, self.scheduler.monotonic(self.fold.history.timeouts.next_at()))
         if self._calls is not None:
-            due = min(due, self._calls.endings.give_up_at)
+            due = min(due, self._calls.endings.give_up_at, self._attempts.dying.give_up_at)
         if TAKEOVER in self.scheduler.suspensions:
             due = min(due, self._takeover.deadline())
         return min(due, fits.deadline(), faults.deadline()) if fits.revision or faults.excluded else due

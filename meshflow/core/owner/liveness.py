@@ -142,6 +142,7 @@ class Liveness:
         self._takeover.inquiry.settle(node)
         self._receipts.gone(node)
         self.absent.gone(node)
+        self._attempts.dying.node_gone(node)
         effects: list[Effect] = []
         for task, attempt in self._active.at(node):
             if is_repeated := (task, node) in self._fold.history.lost_on:

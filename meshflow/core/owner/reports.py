@@ -84,6 +84,7 @@ class ReportHandler:
         attempt, task, stop = report.attempt, report.attempt.task, self._fold.stop
         if not self._active.is_current(attempt, sender):
             self._blobs.discard(task, report.value)
+            self._attempts.dying.remove(attempt)
             return [Emit(ResultDiscarded(*attempt, sender))]
         if report.facts is not None and report.facts.cause is Cause.SUSPENDED:
             return self._suspended(sender, report)
@@ -224,11 +225,14 @@ class ReportHandler:
             self._ranking.note_end(end)
             self._placement.completed(end.tasks, sender, now)
             self._scheduler.record(end, sum(map(len, end.values)))
+        for attempt in stale:
+            self._attempts.dying.remove(attempt)
         return [Emit(ResultDiscarded(*attempt, sender)) for attempt in stale]
 
     def _returned(self, sender: NodeId, report: Returned, retry_at: float | None = None) -> list[Effect]:
         if report.lacks_code:
             self._dispatcher.forget_codes(sender)
+        self._attempts.dying.remove(report.attempt)
         if not self._active.is_current(report.attempt, sender) or not self._attempts.remove(report.attempt.task):
             return []
         task, number = report.attempt.task, report.attempt.attempt

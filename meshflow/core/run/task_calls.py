@@ -253,10 +253,10 @@ class TaskCalls:
         call.made_turn = caller.next_turn()
         self._attach(call)
         if any(task.takes_value for task in dag.tasks.values()):
-            for outer in self._calls_above(call.caller):
+            for outer in self.calls_above(call.caller):
                 outer.has_wait_below = True
         if not call.is_repeatable:
-            for outer in (call, *self._calls_above(call.caller)):
+            for outer in (call, *self.calls_above(call.caller)):
                 outer.is_repeatable = False
                 self.callers[outer.caller].is_repeatable = False
             caller.unrepeatable[dag.local_names[dag.tasks[dag.result].name]] += 1
@@ -275,7 +275,8 @@ class TaskCalls:
         if call.facts is not None and (call.facts.has_handlers or call.lent):
             self.with_handlers[call.caller] = None
 
-    def _calls_above(self, task: int) -> Iterator[Call]:
+    def calls_above(self, task: int) -> Iterator[Call]:
+        """The call of any task of the run, the call of its caller, and so on."""
         while task in self.of_task:
             yield self.of_task[task]
             task = self.of_task[task].caller
