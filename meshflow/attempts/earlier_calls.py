@@ -76,11 +76,11 @@ class Offer:
     def refusal(self) -> AttemptEnd | None:
         """The end of a task that must not run again. It aborts the run, because a caller could catch a failure."""
         if self._earlier is not None and self._earlier.undone_by:
-            return AttemptEnd(State.ABORTED, Outcome(Cause.RAISED, UNDONE), b"", None)
+            return AttemptEnd(State.ABORTED, Outcome(Cause.DECLINED, UNDONE), b"", None)
         if self._earlier is None or not (self._earlier.is_unrepeatable and self._attempt.options.at_most_once):
             return None
         why = f"it has at_most_once, may have run before the retry, and has no result that holds; {REPEAT_ADVICE}"
-        return AttemptEnd(State.ABORTED, Outcome(Cause.RAISED, why), b"", None)
+        return AttemptEnd(State.ABORTED, Outcome(Cause.DECLINED, why), b"", None)
 
 
 def _content(value: Value) -> bytes | MemoryFile | None:

@@ -42,7 +42,8 @@ class Cause(Enum):
     # The job has come back, and does not count as an attempt.
     RETURNED = "returned"
     DECLINED = "declined"
-    """A probe has found no result, or a split needs all rows of its parents."""
+    """A probe has found no result, or a split needs all rows of its parents. With `State.ABORTED`, a called task
+    refuses to run again in a retry."""
     SUSPENDED = "suspended"
     """A caller has given up its process while it waits for its calls."""
     FOLDER_UNAVAILABLE = "folder_unavailable"

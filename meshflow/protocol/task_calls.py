@@ -90,7 +90,8 @@ class ReadPastCalls(Struct, tag=242):
 
 
 class EndCalls(Struct, tag=243):
-    """Why the node has terminated the caller. The owner refuses unless the caller may clean up."""
+    """Why the node has terminated the caller. The owner refuses unless the caller may clean up. With `DECLINED`,
+    a caller in a retry asks to end without a clean-up."""
 
     cause: Cause
     summary: str

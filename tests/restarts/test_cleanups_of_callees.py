@@ -75,11 +75,23 @@ def test_the_caller_starts_afresh(story, retries, call, inner, effects):
 
 
 @pytest.mark.parametrize("retries", [0, 1])
-def test_the_rounds_of_a_loop_over_one_task_are_kept(story, retries):
+@pytest.mark.parametrize(
+    ("inner", "effects", "is_reported"),
+    [
+        (REFUNDS, "ship ship refund ship", True),
+        (
+            "with locked(folder): is_flaky and once(folder).result()",
+            "lock unlock lock glitch unlock lock glitch unlock",
+            False,
+        ),
+    ],
+)
+def test_the_rounds_of_a_loop_over_one_task_are_kept(story, retries, inner, effects, is_reported):
     story.start(
-        ORDER.format(retries=retries, inner=REFUNDS, body="inner(folder, False).result(); inner(folder).result()")
+        ORDER.format(retries=retries, inner=inner, body="inner(folder, False).result(); inner(folder).result()")
     )
-    assert finish_with_retry(story, retries) == (State.COMPLETED, "ship ship refund ship", "")
+    assert finish_with_retry(story, retries)[:2] == (State.COMPLETED, effects)
+    assert ("after their own clean-up" in story.warnings) == is_reported
 
 
 @pytest.mark.parametrize("retries", [0, 1])

@@ -87,7 +87,37 @@ def test_an_edited_call_does_not_run_alone_behind_a_cleanup(story, old, new):
     assert story.retry(old, new) is not State.COMPLETED
     assert "retry this run" in story.run.reason
     assert story.retry() is State.COMPLETED
-    assert story.effects == "lock expose unlock analyze unlock lock expose unlock analyze"
+    assert story.effects == "lock expose unlock analyze lock expose unlock analyze"
+
+
+@pytest.mark.parametrize("options", ["", "at_most_once=True"])
+@pytest.mark.parametrize("edit", [('"pick")', '"PICK".lower())'), ("pick(folder, 1)", "pick(folder, 2)")])
+def test_a_refused_retry_refunds_no_shipped_order(story, options, edit):
+    story.start(f"""
+        @task({options})
+        def pick(folder, count, *, context):
+            write(folder, context, "pick")
+
+        @task
+        def pack(folder):
+            with {"contextlib.nullcontext" if options else "locked"}(folder):
+                pick(folder, 1).result()
+
+        @task
+        def root(folder, x):
+            act(folder, "charge").result()
+            try:
+                pack(folder).result()
+            except BaseException:
+                act(folder, "refund").result()
+                raise
+    """)
+    story.finish()
+    effects = story.effects
+    assert story.retry(*edit) is State.ABORTED
+    assert (story.effects, story.warnings) == (effects, "")
+    story.retry(rerun_at_most_once=True)
+    assert (story.run.state, story.effects) == (State.COMPLETED, effects + effects.removeprefix("charge"))
 
 
 def test_an_edit_after_the_cleanup_of_a_completed_caller_keeps_its_calls(story):

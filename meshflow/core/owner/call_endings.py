@@ -6,6 +6,7 @@ Invariants:
    of an ended caller finish, unless it is part of a clean-up, or was cancelled before one.
 3. A restarted caller gets no SIGTERM while it replays, because it would clean up after an earlier part of its work.
 4. A cancelled run ends, even if its clean-up does not.
+5. A refused retry does not clean up after calls that it has only replayed, because it would refund a shipped order.
 """
 
 import math
@@ -53,6 +54,8 @@ class CallEndings:
         """Cancel the calls that a caller no longer wants (invariant 2)."""
         fold = self._fold
         name = fold.tasks.names[task]
+        if task in fold.calls.refused:  # invariant 5
+            self.end_at_once(task, Outcome(Cause.RUN_ABORTED, "it has only replayed its calls, and has not cleaned up"))
         if fold.stop is Stop.CANCEL and task in fold.calls.with_handlers and not fold.is_cleanup(task):
             self.end_caller(task, Outcome(Cause.KILLED, "cancelled"))
         if fold.states[task].is_final:
@@ -70,6 +73,18 @@ class CallEndings:
             return
         for call in unwanted:
             self.cancel(call, f"cancelled, because {why}")
+
+    def abort_replay(self, task: int, why: str) -> bool:
+        """A running caller in a retry refuses to make a call. Returns whether it was ended for invariant 5."""
+        calls = self._fold.calls
+        callers = [task, *(call.caller for call in calls.calls_above(task))]
+        if callers[-1] in calls.renewed or not any(each in calls.with_handlers for each in callers):
+            return False
+        attempt, node = self._scheduler.active.take(task)
+        end = with_outcome(TaskEnded(task, attempt.attempt, State.ABORTED), Outcome(Cause.DECLINED, why))
+        self._scheduler.log.add(then=self._attempts.log_end(end))
+        self._attempts.cancel((attempt,), node)
+        return True
 
     def cancel(self, call: Call, why: str) -> None:
         """Later tasks go first, so that no cancellation makes a task of the call ready."""

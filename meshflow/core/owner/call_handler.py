@@ -136,6 +136,9 @@ class CallHandler:
             case CancelCall(key=key):
                 if key in caller.by_key:
                     self._cancel(request, caller.by_key[key])
+            case EndCalls(cause=Cause.DECLINED):
+                if not self.endings.abort_replay(task, request.summary):
+                    raise RequestFailed("the task must clean up")
             case EndCalls():
                 if request.cause is Cause.TIMEOUT and task in self._fold.calls.callers:
                     self.endings.end_caller(task, Outcome(request.cause, request.summary), is_terminated=True)

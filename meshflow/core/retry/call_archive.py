@@ -234,7 +234,12 @@ class CallArchive:
         if self._has_cleaned_up_after_failure(tasks):
             undoing = Undoing.CLEANED_UP
         name = self.calls[self.paths[entry.caller]][entry.site].name
-        return CallSummary(entry.key, name, entry.facts, not has_completed, has_effects, is_wait, undoing)
+        has_cleanups = any(
+            self.undone.has_undone(self.paths[task]) or self._table.spec_of(task).always for task in tasks
+        )
+        return CallSummary(
+            entry.key, name, entry.facts, not has_completed, has_effects, is_wait, undoing, has_effects and has_cleanups
+        )
 
     def _note_fallbacks(self, caller: int) -> None:
         """None of its calls in this log has undone others."""

@@ -35,6 +35,8 @@ class CallSummary(NamedTuple):
     is_wait: bool
     undoing: Undoing
     """`NONE`, unless it has failed."""
+    is_self_contained: bool
+    """Whether it has completed after a clean-up, which so belongs to its own calls."""
 
 
 class CaughtFailures(NamedTuple):
@@ -94,12 +96,18 @@ def _content(key: str) -> str:
 
 
 def _undoing(calls: Iterable[CallSummary], least: Undoing) -> dict[str, None]:
-    """The failed calls that may have cleaned up for earlier ones. The rounds of a loop over one task stand alone."""
+    """The failed calls that may have cleaned up for earlier ones. The rounds of a loop over one task probably stand
+    alone, and surely if each has cleaned up."""
     found: dict[str, None] = {}
     completed: dict[str, None] = {}
+    has_open_round = False
     for call in calls:
-        if call.undoing >= least and any(name != call.name for name in completed):
+        undoing = call.undoing
+        if all(name == call.name for name in completed):
+            undoing = min(undoing, Undoing.POSSIBLE if has_open_round else Undoing.NONE)
+        if undoing >= least:
             found[call.key] = None
         if call.has_completed:
             completed[call.name] = None
+            has_open_round |= not call.is_self_contained
     return found

@@ -218,6 +218,8 @@ class TaskCalls:
         """Grows when an orphaned call is found or void, and when a caller ends or comes back."""
         self.renewed: dict[int, None] = {}
         """The roots below which a task has made a result, instead of keeping one from before a retry."""
+        self.refused: dict[int, None] = {}
+        """The callers above a task that has refused to run again, while all their calls were kept."""
         self._replayed: dict[int, None] = {}
         """The kept waits and their callers, which run only to pass an earlier answer on."""
 
@@ -391,6 +393,11 @@ class TaskCalls:
             self.records[end.task] = end.ended_at, end.dependencies, end.temporary.names if end.temporary else ()
         if call.root not in self.renewed and self._is_new_result(end, self.specs[mapped], call):
             self.renewed[call.root] = None
+        is_refusal = end.state is State.ABORTED and read_outcome(end).cause is Cause.DECLINED
+        if is_refusal and call.root not in self.renewed:
+            callers = {outer.caller: None for outer in self.calls_above(end.task)}
+            self.refused |= callers
+            self.changed |= callers
         if mapped == call.result:
             self.values[end.task] = end.value
         if self.specs[mapped].always and end.attempt:
@@ -485,7 +492,13 @@ class TaskCalls:
         has_completed = bool(call.ended_turn) and not call.has_failure and not is_wait
         name = call.local_names[self.specs[call.result].name]
         undoing = call.undoing if call.has_failure and call.facts is not None else Undoing.NONE
-        return CallSummary(call.key, name, call.facts, call.has_failure, has_completed, is_wait, undoing)
+        is_self_contained = has_completed and (call.undoing is Undoing.CLEANED_UP or self._has_cleanups(call))
+        return CallSummary(
+            call.key, name, call.facts, call.has_failure, has_completed, is_wait, undoing, is_self_contained
+        )
+
+    def _has_cleanups(self, call: Call) -> bool:
+        return any(each.outlasts_ending for task in call.callers for each in self.callers[task].made)
 
     def _void(self, task: int) -> None:
         caller = self.callers[task]

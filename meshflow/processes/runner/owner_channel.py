@@ -19,7 +19,7 @@ from meshflow.processes.runner.caller_termination import CallerTermination, exit
 from meshflow.processes.runner.stuck_main_thread import interrupt_if_stuck
 from meshflow.protocol import wire
 from meshflow.protocol.call_facts import PastCall
-from meshflow.protocol.outcomes import Note, Topic
+from meshflow.protocol.outcomes import Cause, Note, Topic
 from meshflow.protocol.requests import GetBlob
 from meshflow.protocol.suspension import SUSPEND, Suspension
 from meshflow.protocol.task_calls import (
@@ -27,6 +27,7 @@ from meshflow.protocol.task_calls import (
     CallEnds,
     CallRequest,
     CallStarted,
+    EndCalls,
     ReadPastCalls,
     StartCall,
     WarnOfReplay,
@@ -174,6 +175,18 @@ class OwnerChannel:
             self._is_watching = True
             arguments = (error, self.is_over)
             threading.Thread(target=interrupt_if_stuck, args=arguments, name="meshflow-calls", daemon=True).start()
+
+    @contextmanager
+    def refusing_retry(self) -> Iterator[None]:
+        """As `refusing`, for a call that differs from those before a retry. The owner may forbid the clean-up."""
+        with self.refusing():
+            try:
+                yield
+            except UsageError as refusal:
+                with suppress(RequestFailed):
+                    self._client.ask_owner(CALL, wire.encode(EndCalls(Cause.DECLINED, str(refusal)), is_sound=True))
+                    exit_without_cleanup()
+                raise
 
     @contextmanager
     def refusing(self) -> Iterator[None]:

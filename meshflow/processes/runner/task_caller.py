@@ -278,6 +278,7 @@ class TaskCaller:
         with self._lock, _unobserved(), run_data.collected(data):
             with self._owner.refusing():
                 key = identity.key if self._replay is None else self._replay.valid_key(identity.key, self._ends.by_key)
+            with self._owner.refusing_retry():
                 self._ends.expect(call.dag.result_task, key, identity.site, is_harmless=role.may_undo or call.is_wait)
             end = self._ends.by_key.get(key)
             if self._replay is not None or self._may_suspend:
