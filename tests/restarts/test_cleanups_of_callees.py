@@ -6,7 +6,7 @@ import pytest
 
 from meshflow.errors import UsageError
 from meshflow.protocol.records import State
-from tests.restarts.programs import HEADER, LEAVES
+from tests.restarts.programs import HEADER, LEAVES, open_tasks
 
 ORDER = """
 def count(folder, effect):
@@ -253,3 +253,20 @@ def expose(folder, *, context):
         story.run.send("go", 1)
     story.finish()
     assert story.effects == "expose halt close"
+
+
+@pytest.mark.parametrize("call", ["library.measure(folder)", "inner(folder)"])
+@pytest.mark.parametrize("action", ["cancel the call", "time out", "stop", "cancel"])
+def test_a_cancelled_workflow_cleans_up_unless_its_run_is_cancelled(story, call, action):
+    Path("library.py").write_text(
+        HEADER + LEAVES + "@workflow\ndef measure(folder):\n"
+        "    try: return act(folder, 'expose', after=[act(folder, 'cool'), wait_for('never')])\n"
+        "    finally: act(folder, 'warm')"
+    )
+    body = f"call = {call}\n    try: wait_for('go').result(); call.cancel()\n    finally: act(folder, 'close').result()"
+    story.start("import library" + ORDER.format(retries=0, inner="library.measure(folder).result()", body=body))
+    story.mesh.work_until(lambda: story.effects == "cool" and "act" not in open_tasks(story.run))
+    actions = {"time out": story.mesh.time_out, "stop": story.run.stop, "cancel": story.run.cancel}
+    actions.get(action, lambda: story.run.send("go", 1))()
+    story.finish()
+    assert story.effects == ("cool close" if action == "cancel" else "cool warm close")

@@ -90,7 +90,11 @@ class CallEndings:
         """Later tasks go first, so that no cancellation makes a task of the call ready."""
         fold = self._fold
         outcome = Outcome(Cause.ABANDONED, why)
-        for task in reversed([each for own in call.tasks for each in (own, *fold.instances(own))]):
+        tasks = [each for own in call.tasks for each in (own, *fold.instances(own))]
+        has_begun = any(fold.attempts[task] for task in tasks if not fold.tasks.shapes[task].always)
+        for task in reversed(tasks):
+            if has_begun and fold.tasks.shapes[task].always and not fold.is_halted(task):
+                continue  # The `finally` of a called workflow.
             if task in fold.calls.with_handlers:
                 self.end_caller(task, outcome)
             else:

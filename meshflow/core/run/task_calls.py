@@ -417,7 +417,8 @@ class TaskCalls:
     def _may_clean_up(self, open_call: Call) -> bool:
         worklist = [open_call]
         for call in worklist:
-            if call.outlasts_ending or any(task in self.with_handlers for task in call.callers):
+            has_cleanups = call.outlasts_ending or any(self.specs[task].always for task in call.tasks)
+            if has_cleanups or any(task in self.with_handlers for task in call.callers):
                 return True
             worklist += [each for task in call.callers for each in self.callers[task].open.values()]
         return False
