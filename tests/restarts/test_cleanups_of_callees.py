@@ -270,3 +270,4 @@ def test_a_cancelled_workflow_cleans_up_unless_its_run_is_cancelled(story, call,
     actions.get(action, lambda: story.run.send("go", 1))()
     story.finish()
     assert story.effects == ("cool close" if action == "cancel" else "cool warm close")
+    assert ("not waited for the clean-up" in story.warnings) == (action == "cancel")

@@ -287,6 +287,11 @@ class TaskCalls:
         """Whether any task of the run belongs to a call with this property."""
         return task in self.of_task and self.of_task[task].survives_cancel
 
+    def is_due_cleanup(self, task: int, attempts: Sequence[int]) -> bool:
+        """Whether any task of the run is in the `finally` of a called workflow that has begun."""
+        is_cleanup = task in self.specs and self.specs[task].always
+        return is_cleanup and any(attempts[each] for each in self.of_task[task].tasks if not self.specs[each].always)
+
     def root_of(self, task: int) -> int:
         """The task or instance of the dag that is above a called task; for other tasks, the task itself."""
         return self.of_task[task].root if task in self.of_task else task
