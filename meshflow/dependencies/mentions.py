@@ -8,7 +8,7 @@ import posixpath
 import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
-from itertools import dropwhile
+from itertools import dropwhile, pairwise
 
 from meshflow.dependencies.commands import _NON_READING, SHELLS, _is_prefix, _outputs
 from meshflow.dependencies.named_files import WORD
@@ -18,6 +18,9 @@ from meshflow.system.shell_syntax import HOLE, Argument, ShellText, expand, outl
 
 EVERYTHING = "*"
 """The pattern for a listing of the working directory."""
+
+FRAGMENT = re.compile(r"[^\W_]+")
+"""A word in a file name."""
 
 Words = tuple[str, ...]
 """A program and its arguments."""
@@ -46,6 +49,10 @@ _SWITCH = re.compile(r"-[uxeBEIOs]+")
 """An option of Python or of a shell that takes no value."""
 _IMPORT = re.compile(r"\bimport\b")
 _LISTING = re.compile(r"""\b(?:list\.files|dir|dir_ls|readdir|listdir|scandir)\(\s*(?:path\s*=\s*)?(?:["']([^"']*))?""")
+_TEST_IN_CODE = re.compile(
+    r"(?:file|dir)[._](?:exists?|test|info)|\b(?:is(?:file|dir|path)|exist|try|tryCatch)\b|\.glob\("
+)
+_TEST_IN_SHELL = re.compile(r"\s-[efdsrL]\s+\S+\s*(?:\]|&&|;)|2>\s*/dev/null|\|\||\bnullglob\b")
 
 
 @dataclass(slots=True)
@@ -81,6 +88,13 @@ class Mentions:
     """The programs that Python code may start in another folder."""
     follows_names: bool = True
     """Whether it may open the files that another file names."""
+    fragments: set[str] = field(default_factory=set)
+    """The words in all texts that may be a part of a path."""
+    tolerates_missing_files: bool = False
+    """Whether it tests for files, lists them, or catches errors."""
+    lists_computed_folder: bool = False
+    may_miss_folders: bool = False
+    """Whether code that is neither Python, whose lookups are observed, nor a shell's tolerates missing files."""
 
     def update(self, other: "Mentions") -> None:
         """Add those of a script that the code uses."""
@@ -99,9 +113,14 @@ class Mentions:
         self.started_elsewhere |= other.started_elsewhere
         self.follows_names |= other.follows_names
         self.uses_tools |= other.uses_tools
+        self.fragments |= other.fragments
+        self.tolerates_missing_files |= other.tolerates_missing_files
+        self.lists_computed_folder |= other.lists_computed_folder
+        self.may_miss_folders |= other.may_miss_folders
 
     def add_path(self, text: str) -> None:
         """Add a text that may be a path or a pattern, and may have `UNKNOWN` parts."""
+        self._add_fragments(text)
         if _TEMPLATE_FIELD.search(text):
             self.add_path(_TEMPLATE_FIELD.sub(UNKNOWN, text))
         if "*" in text and not _COMPUTED.search(text):
@@ -117,6 +136,9 @@ class Mentions:
 
     def add_pattern(self, text: str) -> None:
         """Add a pattern of `glob`. The result may match more files."""
+        self._add_fragments(text)
+        self.tolerates_missing_files |= bool(_COMPUTED.search(text))
+        self.lists_computed_folder |= bool(_COMPUTED.match(text))
         start, is_recursive, rest = text.partition("**")
         if is_recursive:
             name = _WILDCARDS.sub("*", _COMPUTED.sub("*", rest.lstrip("/")))
@@ -137,6 +159,10 @@ class Mentions:
         elif path := _normalized(folder):
             self.patterns.add(f"{path}/")
 
+    def _add_fragments(self, text: str) -> None:
+        if " " not in text:
+            self.fragments.update(FRAGMENT.findall(_COMPUTED.sub("/", text)))
+
     def add_text(self, text: str) -> None:
         """Add the strings in code of which the grammar is not known."""
         text = _COMMENT.sub("", text)
@@ -148,6 +174,11 @@ class Mentions:
         for listing in _LISTING.finditer(text):
             if listing[1] is not None or text.startswith((")", "pattern"), listing.end()):
                 self.add_listing(listing[1] or ".")
+            else:
+                self.add_listing(UNKNOWN)
+        if self.lists_computed_folder or _TEST_IN_CODE.search(text):
+            self.tolerates_missing_files = True
+            self.may_miss_folders = True
 
 
 class CommandMentions:
@@ -175,6 +206,7 @@ class CommandMentions:
         if text.words:
             self._add_call([*map(Argument, text.words)])
             return
+        self.found.tolerates_missing_files |= bool(_TEST_IN_SHELL.search(text.source))
         parsed = outline(text.source)
         for call in (*parsed.calls, *parsed.loose_calls):
             for operator, word in call.redirections:
@@ -213,6 +245,12 @@ class CommandMentions:
         self.found.calls.add((program, *rest))
         if (name == "ls" and not operands) or "." in operands:
             self.found.add_listing(self._folders[-1])
+        if name in ("ls", "find") and operands and _COMPUTED.match(operands[0]):
+            self.found.add_listing(UNKNOWN)
+        if name == "find" and operands[:1] == ["."]:
+            for option, pattern in pairwise(rest):
+                if option == "-name":
+                    self.found.add_pattern(posixpath.join(self._folders[-1], "**", pattern))
         for word in _outputs(name, rest):
             self._add_written(word)
         if name in SHELLS and "-c" in rest[:-1]:

@@ -22,6 +22,7 @@ _JOINING = ("join", "joinpath", "Path", "PurePath")
 _UNCHANGED = ("str", "resolve", "absolute", "abspath", "realpath", "normpath", "fspath")
 _RENAMING = ("with_name", "with_suffix", "replace")
 _LISTING = ("listdir", "scandir", "walk", "iterdir")
+_TESTING = ("exists", "lexists", "isfile", "is_file", "isdir", "is_dir", "access", "suppress", "ConfigParser")
 _STARTING = ("system", "popen", "run", "call", "check_call", "check_output", "getoutput", "Popen")
 _CHANGE_FOLDER = "chdir"
 _START_FOLDER = "cwd"
@@ -136,6 +137,8 @@ class _PythonReader(ast.NodeVisitor):
                 return
             case ast.List(elts=[_, _, *_] as words):
                 self._lists.add(tuple(map(self._value, words)))
+            case ast.ExceptHandler():
+                self._found.tolerates_missing_files = True
             case ast.Call():
                 if self._add_call(node):
                     return
@@ -164,6 +167,7 @@ class _PythonReader(ast.NodeVisitor):
         first = self._value(call.args[0]) if call.args else ""
         owner = self._value(call.func.value) if isinstance(call.func, ast.Attribute) else UNKNOWN
         self._changes_folder |= name == _CHANGE_FOLDER or any(each.arg == _START_FOLDER for each in call.keywords)
+        self._found.tolerates_missing_files |= name in _TESTING
         if name in ("glob", "iglob", "rglob") and first:
             is_module = not isinstance(call.func, ast.Attribute) or ast.unparse(call.func.value) == "glob"
             roots = [self._value(each.value) for each in call.keywords if each.arg == "root_dir"]

@@ -12,7 +12,7 @@ from meshflow.dependencies.observer import observer
 _HOOK_FOLDER = os.path.join(os.path.dirname(__file__), "script_hook")
 _WRITTEN = b"w"
 """The first byte of an entry in the hook's log."""
-_SURVIVES_MISSING_FILE = re.compile(r"\b(?:exists|isfile|is_file|except|suppress)\b")
+_SURVIVES_MISSING_FILE = re.compile(r"\b(?:exists|is_?file|is_?dir|except|suppress|ConfigParser)\b")
 
 
 @contextmanager

@@ -21,6 +21,7 @@ from meshflow.dependencies.mentions import EVERYTHING, CommandMentions, Mentions
 from meshflow.dependencies.named_files import WORD, read_large_text
 from meshflow.dependencies.scripts import _MAGIC, SUFFIXES, ScriptReader
 from meshflow.tasks import settings_files
+from meshflow.tasks.computed_names import ComputedNames
 from meshflow.tasks.environment_selection import EnvironmentSelector
 from meshflow.tasks.repository_use import uses_repository, warn_of_missing_repository
 from meshflow.tasks.value_selection import ValueUses, condensed, value_uses
@@ -78,6 +79,7 @@ class InputSelector:
         self._environments = EnvironmentSelector(lambda top, key: self._of_script(top, key, frozenset()))
         self._outputs_for = cache(self._find_outputs)
         self._is_declared = cache(self._find_declaration)
+        self._computed_in = cache(lambda top: ComputedNames(top, self._inputs, self._outputs))
         self._inputs: set[str] = set()
         self._outputs: dict[str, Pattern] = {}
         """Those of all steps."""
@@ -193,16 +195,20 @@ class InputSelector:
             step._take_wanted(unavailable=sorted({*present, *elsewhere, *excess, *matched}))
             return
 
-        asked = [*(present - settings), *filter(_is_file_name, names - present)]
+        computed = self._computed_in(top)
+        spelled = computed.spelled(mentions, declared)
+        doubtful = {*spelled.folders, *computed.beside_project(mentions, declared)}
+        doubtful.update(computed.left_out_of_listings(mentions, use.inputs, required))
+        asked = {*(present - settings), *filter(_is_file_name, names - present), *spelled.names}
         guesses = self._guesses(mentions, top, declared)
         hidden = self._hidden_files(top) - declared if mentions.uses_tools else set()
         endings = sorted(mentions.endings) if use.inputs else []
         templates = use.values.templates
-        if not (asked or listed or settings or hidden or guesses or endings or templates or patterns - {EVERYTHING}):
-            step._take_wanted(unavailable=sorted(elsewhere | excess))
+        wanted = (*asked, *listed, *settings, *hidden, *guesses, *spelled.templates, *(patterns - {EVERYTHING}))
+        if not (wanted or endings or templates):
+            step._take_wanted(unavailable=sorted(elsewhere | excess | doubtful))
             return
         unusable = settings_files.unusable(top, settings)
-        wanted = (*asked, *listed, *settings, *hidden, *guesses, *(patterns - {EVERYTHING}))
         sidecar_outputs = {text for text in self._outputs if endings and text.endswith((*endings, "/", "}"))}
         outputs = {output for text in wanted for output in self._outputs_for(text)} | sidecar_outputs
         step._take_wanted(
@@ -212,12 +218,13 @@ class InputSelector:
             required=sorted(required & patterns),
             guesses=sorted(guesses),
             outputs=sorted(outputs | self._condensed_outputs if templates else outputs),
-            unavailable=sorted(unusable | elsewhere | excess),
+            unavailable=sorted(unusable | elsewhere | excess | doubtful),
             endings=endings,
             listed=sorted(listed),
             also_listed=_not_covered(in_lists - listed, use.inputs)[:_MAX_LISTED] if listed else (),
             templates=use.values.templates,
             columns=use.values.columns,
+            for_rows=spelled.templates,
         )
         if unwatched := hidden | {name for name in present - settings if not _is_file_name(name)}:
             step._project_files = tuple(sorted(unwatched))

@@ -8,6 +8,7 @@ Invariants:
 """
 
 import posixpath
+import re
 from collections.abc import Collection, Sequence
 from functools import cached_property
 from typing import NamedTuple
@@ -56,11 +57,13 @@ class Wanted(NamedTuple):
     """The paths that start with a value of the run, as texts for `Pattern`."""
     columns: tuple[str, ...] = ()
     """The keys and attributes that it may take from such values."""
+    for_rows: tuple[str, ...] = ()
+    """Texts for `Pattern` whose star it may fill with a part of the name of a declared file."""
 
     @property
     def needs_volume(self) -> bool:
         """Whether it asks for files whatever its values are."""
-        return any((self.settings, self.names, self.patterns, self.guesses, self.endings, self.listed))
+        return any((self.settings, self.names, self.patterns, self.guesses, self.endings, self.listed, self.for_rows))
 
 
 class ImplicitInputs:
@@ -92,7 +95,9 @@ class ImplicitInputs:
             return
         self._storage = storage
         self._listings = [each for each in map(Pattern, wanted.patterns) if self._is_for_declared(each)]
-        for name in dict.fromkeys((*wanted.settings, *wanted.names, *self._sidecars(inputs))):
+        for name in dict.fromkeys(
+            (*wanted.settings, *wanted.names, *self._sidecars(inputs), *self._for_row(inputs, outputs))
+        ):
             self._add_name(name)
         self._add_listed(inputs)
         for pattern in map(Pattern, (*wanted.patterns, *wanted.guesses)):
@@ -119,6 +124,13 @@ class ImplicitInputs:
                 self._storage.record(Kind.INPUTS, ALL + pattern.text, "\n".join(keys))
                 found.update(keys)
         return [name for name in names if name in found]
+
+    def _for_row(self, inputs: Collection[str], outputs: Collection[str]) -> list[str]:
+        if not self._wanted.for_rows:
+            return []
+        keys = [key for files in (inputs, outputs) if len(files) <= _FEW_INPUTS for key in files]
+        words = {word for key in keys if not Pattern(key).wildcards for word in _identifying_parts(key)}
+        return [word.join(Pattern(text).literals) for text in self._wanted.for_rows for word in sorted(words)]
 
     def _add_name(self, name: str) -> None:
         if self._is_declared(name):
@@ -230,3 +242,10 @@ class ImplicitInputs:
             return 0 if state is None else state.size
         found = status_of(f"{self._storage.folder}/{key}")
         return 0 if found is None else found.st_size
+
+
+def _identifying_parts(key: str) -> set[str]:
+    """For `runs/r1/s1_R1.fq.gz`: `r1`, `s1`, `s1_R1`, `s1_R1.fq` and the whole name."""
+    *folders, name = key.removesuffix("/").split("/")
+    starts = {name[: found.start()] for found in re.finditer(r"[._-]|$", name)}
+    return {*folders[1:][-1:], *starts} - {"", ".", ".."}

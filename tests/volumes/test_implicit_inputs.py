@@ -199,7 +199,7 @@ def test_a_step_that_lists_its_inputs_gets_no_others(client: Client, top: Path) 
         step("named", "test -e exclude.txt; cat *.txt", "inputs=['a.txt']"),
         step("all", "nproc > /dev/null; env ls -A", "inputs=['a.txt']"),
     )
-    assert "named (exclude.txt)" in notes(done)
+    assert "below (data/b.csv), named (5%salt.txt, exclude.txt) and top (5%salt.txt, exclude.txt)" in notes(done)
     assert outputs(top) == {"top": b"a\n", "below": b"1\n", "named": b"a\n", "all": b"a.txt\nout\n"}
 
 
@@ -254,6 +254,23 @@ def test_a_row_gets_the_sidecar_of_its_input(client: Client, top: Path, sidecar:
     write(top, {f"data/b{name[1:]}": "" for name in names})
     assert ran(completed(run(client, top)))["side"] == 1
     assert outputs(top) == {"a": b"True\n", "b": b"True\n"}
+
+
+def test_a_row_gets_the_optional_file_whose_name_a_shell_computes(client: Client, top: Path) -> None:
+    write(top, {"a.skip": "", "scripts/skip.sh": 's=$(basename "$1" .csv)\n[ -e "$s.skip" ] && echo yes || echo no'})
+    files = "inputs={'raw': 'data/$n.csv'}, outputs=['out/$n']"
+    line = f"ShellTask('skip', 'sh scripts/skip.sh $raw > out/$n', {files}).map(find_files('data/$n.csv'))"
+    assert notes(run(client, top, line)) == "[]"
+    assert outputs(top) == {"a": b"yes\n", "b": b"no\n"}
+
+    write(top, {"b.skip": ""})
+    assert ran(completed(run(client, top)))["skip"] == 1
+    assert outputs(top) == {"a": b"yes\n", "b": b"yes\n"}
+
+
+def test_python_that_misses_a_folder_is_reported(client: Client, top: Path) -> None:
+    write(top, {"scripts/has.py": "import os\nprint(os.path.isdir('conf'))"})
+    assert "has (conf)" in notes(run(client, top, step("has", "$python scripts/has.py")))
 
 
 def test_no_limit_hides_a_file_that_a_step_names(client: Client, top: Path) -> None:

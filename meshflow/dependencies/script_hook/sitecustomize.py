@@ -58,10 +58,10 @@ def _start():  # type: () -> None
     import genericpath
     import pathlib
 
-    for name in ("exists", "isfile"):
+    for name in ("exists", "isfile", "isdir"):
         _watch(genericpath, name)
         setattr(os.path, name, getattr(genericpath, name))
-    for name in ("exists", "is_file"):
+    for name in ("exists", "is_file", "is_dir"):
         _watch(pathlib.Path, name)
     sys.addaudithook(_on_event)
 
