@@ -3,6 +3,7 @@
 Attempts run with a `MemoryHost` in forks, which get real signals. A *step* is a request or the end of an attempt.
 """
 
+import math
 import multiprocessing
 import os
 import queue
@@ -49,6 +50,8 @@ from tests.core.builders import member
 PATIENCE_S = 60
 GRACE_S = 1
 """Until SIGKILL, as for a caller that is cleaning up already, and so ignores a further SIGTERM."""
+CLEANUP_S = 5
+"""Until SIGKILL for a terminated task that goes on working, as `node.cleanup_s`."""
 NODE_STOPPED = Outcome(Cause.KILLED, "the node has stopped")
 
 
@@ -63,6 +66,7 @@ class Process:
     def __init__(self, folder):
         self.pipe, theirs = multiprocessing.Pipe()
         self.node = self.job = self.kill_outcome = None
+        self.kill_at = math.inf
         self.signal_count = 0
         """Those without an answer."""
         with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # pytest has threads.
@@ -258,7 +262,14 @@ class MemoryMesh(OfflineMesh):
                 self._receive(next(each for each in self._busy if each.pipe in ready))
             elif not is_working:
                 self._pass_time()
+            else:
+                self._kill_overdue()
             self._settle()
+
+    def _kill_overdue(self):
+        for process in self._busy:
+            if time.monotonic() >= process.kill_at:
+                os.kill(process.pid, signal.SIGKILL)
 
     def _pass_time(self):
         self._now = max(self._now, min(core.deadline() for core in self.cores.values()))
@@ -324,6 +335,7 @@ class MemoryMesh(OfflineMesh):
     def _end(self, process, outcome):
         if process.kill_outcome is None:
             process.kill_outcome = outcome
+            process.kill_at = time.monotonic() + CLEANUP_S
             os.kill(process.pid, signal.SIGTERM)
 
     def _receive(self, process):
@@ -343,6 +355,7 @@ class MemoryMesh(OfflineMesh):
         self.step_count += 1
         process.signal_count += 1
         process.is_waiting = action == AWAIT_CALLS
+        process.kill_at = math.inf
         if action == END_CALLS:
             self._is_timeout_due &= process.kill_outcome.cause is not Cause.TIMEOUT
             arguments = end_request(None if process.kill_outcome is NODE_STOPPED else process.kill_outcome)

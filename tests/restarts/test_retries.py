@@ -692,3 +692,47 @@ def test_a_caller_that_always_raises_has_not_cleaned_up(story):
     story.start(CAUGHT.format(retries=0, body="act(folder, 'charge').result(); raise Declined"))
     story.finish()
     assert (story.retry("result(); raise Declined", "result()"), story.effects) == (State.COMPLETED, "charge")
+
+
+SIBLINGS = """
+@task(at_most_once=True)
+def pick(folder):
+    return 1
+
+@task
+def order(folder):
+    act(folder, "charge").result()
+    try:
+        for step in range(5):
+            act(folder, "pack").result()
+    except BaseException:
+        act(folder, "refund").result()
+        raise
+    return 1
+
+@task
+def root(folder, x):
+    call = order(folder)
+    for step in range({delay}):
+        act(folder, "look").result()
+    return pick(folder).result() + call.result()
+"""
+
+
+@pytest.mark.parametrize("delay", [2, 3])
+def test_a_refusal_refunds_no_order_beside_it(story, delay):
+    story.start(SIBLINGS.format(delay=delay))
+    story.finish()
+    effects = story.effects
+    assert (story.retry("return 1", "return 2"), story.effects) == (State.ABORTED, effects)
+
+
+def test_a_stopped_retry_refunds_no_order_that_it_is_replaying(story):
+    story.start(SIBLINGS.format(delay=0).replace("pick(folder).result()", "0"))
+    story.finish()
+    effects = story.effects
+    Path("flow.py").write_text(Path("flow.py").read_text().replace("return 1", "return 2"))
+    story.run = story.run.retry()
+    story.reach("act_3")
+    story.run.stop()
+    assert (story.finish(), story.effects) == (State.STOPPED, effects)

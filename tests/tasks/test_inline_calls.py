@@ -8,7 +8,7 @@ import pytest
 import meshflow
 from meshflow import task, wait, wait_for, workflow
 from meshflow.errors import TaskFailed, UsageError
-from tests.restarts.programs import HEADER, Behaviour, Ledger, in_plain_python, program
+from tests.restarts.programs import HEADER, LEAVES, Behaviour, Ledger, in_plain_python, program
 
 
 @task
@@ -67,7 +67,8 @@ def test_a_step_is_refused():
 
 
 def test_generated_programs_have_the_effects_of_plain_python(tmp_path):
-    sources = [each for each in map(program, range(150)) if "please" not in each and "glitch_once(folder)" not in each]
+    unsuited = ("please", "glitch_once", "fulfil")
+    sources = [each for each in map(program, range(150)) if not any(map(each.removeprefix(LEAVES).count, unsuited))]
     assert len(sources) > 10
     for source in sources:
         expected = in_plain_python(source, tmp_path)

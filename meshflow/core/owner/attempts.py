@@ -50,7 +50,7 @@ class Attempts:
         self.cancelled: dict[Attempt, None] = {}
         """Outdated attempts that were told to end, and must not be adopted later."""
         self.waiting_callers: dict[int, CallWaiter] = {}
-        self.dying = DyingAttempts(scheduler.fold.calls)
+        self.dying = DyingAttempts(scheduler.fold)
         self._scheduler = scheduler
         self._fold, self._log, self._active = scheduler.fold, scheduler.log, scheduler.active
 

@@ -6,7 +6,7 @@ Invariants:
    of an ended caller finish, unless it is part of a clean-up, or was cancelled before one.
 3. A restarted caller gets no SIGTERM while it replays, because it would clean up after an earlier part of its work.
 4. A cancelled run ends, even if its clean-up does not.
-5. A refused retry does not clean up after calls that it has only replayed, because it would refund a shipped order.
+5. A retry that is refused or stopped does not clean up in the middle of its replay. It would refund a shipped order.
 """
 
 import math
@@ -23,6 +23,8 @@ from meshflow.protocol.records import State, Stop, TaskEnded
 
 CANCEL_PATIENCE_S = 60.0
 """A cancelled run waits this long for the next of its callers to finish its clean-up."""
+
+_REPLAYED = Outcome(Cause.ABANDONED, "it has only replayed its calls, and has not cleaned up")
 
 
 class CallEndings:
@@ -55,7 +57,7 @@ class CallEndings:
         fold = self._fold
         name = fold.tasks.names[task]
         if task in fold.calls.refused:  # invariant 5
-            self.end_at_once(task, Outcome(Cause.RUN_ABORTED, "it has only replayed its calls, and has not cleaned up"))
+            self.end_at_once(task, _REPLAYED)
         if fold.stop is Stop.CANCEL and task in fold.calls.with_handlers and not fold.is_cleanup(task):
             self.end_caller(task, Outcome(Cause.KILLED, "cancelled"))
         if fold.states[task].is_final:
@@ -74,12 +76,17 @@ class CallEndings:
         for call in unwanted:
             self.cancel(call, f"cancelled, because {why}")
 
-    def abort_replay(self, task: int, why: str) -> bool:
-        """A running caller in a retry refuses to make a call. Returns whether it was ended for invariant 5."""
+    def end_replay(self, task: int, why: str) -> bool:
+        """A running caller in a retry refuses to make a call, or was interrupted before it has come to the end of its
+        earlier calls. Returns whether it was ended for invariant 5."""
         calls = self._fold.calls
         callers = [task, *(call.caller for call in calls.calls_above(task))]
-        if callers[-1] in calls.renewed or not any(each in calls.with_handlers for each in callers):
+        if not calls.has_only_replayed(task) or not any(each in calls.with_handlers for each in callers):
             return False
+        if self._fold.stop is not Stop.NONE:
+            for each in callers:
+                self.end_at_once(each, _REPLAYED)
+            return True
         attempt, node = self._scheduler.active.take(task)
         end = with_outcome(TaskEnded(task, attempt.attempt, State.ABORTED), Outcome(Cause.DECLINED, why))
         self._scheduler.log.add(then=self._attempts.log_end(end))

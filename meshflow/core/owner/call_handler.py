@@ -122,8 +122,7 @@ class CallHandler:
                     self._update_orphans(request, task, caller)
                 return CallStarted(self._start(request, task, caller), has_ended, caller.ending is not None)
             case ReadEnds(start=0):
-                ends = replace(self._ends(caller, 0), earlier=self._order_key(task), salt=self._loans.salt(task))
-                return replace(ends, has_void_calls=ends.has_void_calls or self._attempts.dying.delays(task))
+                return replace(self._ends(caller, 0), earlier=self._order_key(task), salt=self._loans.salt(task))
             case ReadEnds(start=start):
                 return self._ends(caller, start)
             case ReadValues(key=key, start=start):
@@ -137,7 +136,7 @@ class CallHandler:
                 if key in caller.by_key:
                     self._cancel(request, caller.by_key[key])
             case EndCalls(cause=Cause.DECLINED):
-                if not self.endings.abort_replay(task, request.summary):
+                if not self.endings.end_replay(task, request.summary):
                     raise RequestFailed("the task must clean up")
             case EndCalls():
                 if request.cause is Cause.TIMEOUT and task in self._fold.calls.callers:

@@ -1,13 +1,14 @@
 """The cancelled attempts of called tasks whose processes may still run their own `finally`.
 
-Their ends are in the log at once. But the callers above them hear of nothing until the processes are gone, so that a
-shutter is not closed while its exposure goes on. This is not logged: a new owner does not wait.
+Their ends are in the log at once. But their callers hear of nothing until the processes are gone, so that a shutter is
+not closed while its exposure goes on. This is not logged: a new owner does not wait.
 """
 
 import math
+from collections import Counter, deque
 from typing import NamedTuple
 
-from meshflow.core.run.task_calls import TaskCalls
+from meshflow.core.run.dagrun import DagRun
 from meshflow.ids import NodeId
 from meshflow.protocol.attempts import Attempt
 
@@ -17,42 +18,48 @@ PATIENCE_S = 30.0
 
 class _Dying(NamedTuple):
     node: NodeId
-    callers: list[int]
+    caller: int
+    """The nearest one that has not ended."""
 
 
 class DyingAttempts:
-    """For the dag run with these calls."""
+    """For the dag run whose state is `fold`."""
 
-    def __init__(self, calls: TaskCalls) -> None:
-        self.give_up_at = math.inf
-        self._calls = calls
+    def __init__(self, fold: DagRun) -> None:
+        self._fold = fold
         self._attempts: dict[Attempt, _Dying] = {}
-        self._counts: dict[int, int] = {}
-        """The number of attempts below each caller."""
-        self._has_new = False
+        self._counts: Counter[int] = Counter()
+        """By caller."""
+        self._new: list[Attempt] = []
+        self._deadlines: deque[tuple[float, Attempt]] = deque()
+
+    @property
+    def give_up_at(self) -> float:
+        """When `advance` is next due."""
+        return self._deadlines[0][0] if self._deadlines else math.inf
 
     def add(self, attempt: Attempt, node: NodeId) -> None:
         """The node is told to end the attempt."""
-        callers = [call.caller for call in self._calls.calls_above(attempt.task)]
-        self._attempts[attempt] = _Dying(node, callers)
-        self._has_new = True
-        for task in callers:
-            self._counts[task] = self._counts.get(task, 0) + 1
+        callers = (call.caller for call in self._fold.calls.calls_above(attempt.task))
+        caller = next((task for task in callers if not self._fold.states[task].is_final), None)
+        if caller is not None:
+            self._attempts[attempt] = _Dying(node, caller)
+            self._counts[caller] += 1
+            self._new.append(attempt)
 
     def delays(self, caller: int) -> bool:
-        """Whether any attempt is below this task."""
+        """Whether this task waits for any of them."""
         return caller in self._counts
 
     def remove(self, attempt: Attempt) -> None:
         """Any attempt that is not current was reported."""
         dying = self._attempts.pop(attempt, None)
-        for task in () if dying is None else dying.callers:
-            self._counts[task] -= 1
-            if not self._counts[task]:
-                del self._counts[task]
-                self._calls.changed[task] = None
-        if not self._attempts:
-            self.give_up_at = math.inf
+        if dying is None:
+            return
+        self._counts[dying.caller] -= 1
+        if not self._counts[dying.caller]:
+            del self._counts[dying.caller]
+            self._fold.calls.changed[dying.caller] = None
 
     def node_gone(self, node: NodeId) -> None:
         """It will report nothing."""
@@ -60,9 +67,8 @@ class DyingAttempts:
             self.remove(attempt)
 
     def advance(self, now: float) -> None:
-        """Give up if the latest attempt was added too long ago."""
-        if self._has_new and self._attempts:
-            self.give_up_at = now + PATIENCE_S
-        self._has_new = False
-        for attempt in [*self._attempts] if now >= self.give_up_at else ():
-            self.remove(attempt)
+        """Give up on those that were added too long ago."""
+        self._deadlines.extend((now + PATIENCE_S, attempt) for attempt in self._new)
+        self._new.clear()
+        while self._deadlines and (self.give_up_at <= now or self._deadlines[0][1] not in self._attempts):
+            self.remove(self._deadlines.popleft()[1])

@@ -220,6 +220,8 @@ class TaskCalls:
         """The roots below which a task has made a result, instead of keeping one from before a retry."""
         self.refused: dict[int, None] = {}
         """The callers above a task that has refused to run again, while all their calls were kept."""
+        self._attempted: dict[int, None] = {}
+        """The roots below which the code of a task may have run without a result."""
         self._replayed: dict[int, None] = {}
         """The kept waits and their callers, which run only to pass an earlier answer on."""
 
@@ -399,7 +401,9 @@ class TaskCalls:
         if call.root not in self.renewed and self._is_new_result(end, self.specs[mapped], call):
             self.renewed[call.root] = None
         is_refusal = end.state is State.ABORTED and read_outcome(end).cause is Cause.DECLINED
-        if is_refusal and call.root not in self.renewed:
+        if not is_refusal and self._may_have_acted(end, self.specs[mapped]):
+            self._attempted[call.root] = None
+        if is_refusal and self.has_only_replayed(end.task):
             callers = {outer.caller: None for outer in self.calls_above(end.task)}
             self.refused |= callers
             self.changed |= callers
@@ -418,6 +422,16 @@ class TaskCalls:
         else:
             self._count_end(call, end.ended_at)
             self._unwind(call.caller, end.ended_at)
+
+    def has_only_replayed(self, task: int) -> bool:
+        """Whether all ended calls below the root of any task have kept their results from before a retry."""
+        root = self.root_of(task)
+        return root not in self.renewed and root not in self._attempted
+
+    def _may_have_acted(self, end: TaskEnded, spec: TaskSpec) -> bool:
+        if end.state is State.COMPLETED or not end.attempt or spec.wait_name or end.task in self.callers:
+            return False
+        return read_outcome(end).cause is not Cause.REUSED
 
     def _may_clean_up(self, open_call: Call) -> bool:
         worklist = [open_call]

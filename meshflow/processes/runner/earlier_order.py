@@ -1,5 +1,7 @@
 """In the process of a caller: the calls that it has made before a retry (`core/retry/call_offers.py`)."""
 
+from collections.abc import Callable
+
 from meshflow.attempts.earlier_calls import REPEAT_ADVICE, UNDONE
 from meshflow.errors import UsageError
 from meshflow.protocol.earlier_calls import EarlierCalls
@@ -18,6 +20,9 @@ class EarlierOrder:
         self.overtaken: list[str] = []
         """The present keys of the calls with this property."""
         self._has_found_any = False
+        self._has_new_calls = False
+        self._keys: dict[str, str] = {}
+        """The present keys, by the sites."""
         for call in self.calls:
             if call.is_unrepeatable:
                 self._unrepeatable.setdefault(call.name, set()).add(call.site)
@@ -26,6 +31,13 @@ class EarlierOrder:
         """The ranks of the calls with results, without waits, in the order of their turns."""
         ranks = [rank for rank, call in enumerate(self.calls) if call.turn and call.wait is None]
         return sorted(ranks, key=lambda rank: self.calls[rank].turn)
+
+    def is_behind(self, has_ended: Callable[[str], bool]) -> bool:
+        """Whether the caller has made only earlier calls, and not all that had ended have ended again."""
+        sites = (call.site for call in self.calls if call.has_ended)
+        return not self._has_new_calls and any(
+            site not in self._keys or not has_ended(self._keys[site]) for site in sites
+        )
 
     def rank(self, name: str, key: str, site: str, *, is_harmless: bool) -> int | None:
         """The place of a new call in the earlier order of ends; None: it has none. `is_harmless`: the call only waits
@@ -42,7 +54,9 @@ class EarlierOrder:
                 )
             if self._undoing and self._has_found_any and not is_harmless:
                 raise UsageError(f"task {name!r} has a new call: {UNDONE}")
+            self._has_new_calls |= not is_harmless
             return None
+        self._keys[site] = key
         self._has_found_any = True
         self._undoing.discard(site)
         if self.calls[rank].is_overtaken:

@@ -11,9 +11,12 @@ from meshflow.processes.runner.earlier_order import EarlierOrder
 from meshflow.protocol import wire
 from meshflow.protocol.earlier_calls import EarlierCalls
 from meshflow.protocol.inbox import ValueWait
+from meshflow.protocol.outcomes import Cause
 from meshflow.protocol.task_calls import AWAIT_CALLS, CALL, CallEnd, CallEnds, ReadEnds
 
 _MAX_NAMED_KEYS = 32
+
+_INTERRUPTIONS = (Cause.RUN_STOPPED, Cause.RUN_ABORTED, Cause.ABANDONED, Cause.KILLED)
 
 
 def _has_other_threads() -> bool:
@@ -59,6 +62,15 @@ class EndedCalls:
         with self._changed:
             if (rank := self._earlier.rank(name, key, site, is_harmless=is_harmless)) is not None:
                 self.ranks[key], self.order[rank] = rank, key
+
+    @property
+    def is_behind_earlier_run(self) -> bool:
+        """Whether the task is still replaying its calls from before a retry."""
+        return self._earlier.is_behind(self._has_ended_by_itself)
+
+    def _has_ended_by_itself(self, key: str) -> bool:
+        end = self.by_key.get(key)
+        return end is not None and (end.failure is None or end.failure.facts.cause not in _INTERRUPTIONS)
 
     @property
     def overtaken(self) -> Sequence[str]:

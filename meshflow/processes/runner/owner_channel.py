@@ -183,10 +183,14 @@ class OwnerChannel:
             try:
                 yield
             except UsageError as refusal:
-                with suppress(RequestFailed):
-                    self._client.ask_owner(CALL, wire.encode(EndCalls(Cause.DECLINED, str(refusal)), is_sound=True))
-                    exit_without_cleanup()
+                self.leave_replay(str(refusal))
                 raise
+
+    def leave_replay(self, why: str) -> None:
+        """End the process without a clean-up if all calls of its retry were kept so far."""
+        with suppress(RequestFailed):
+            self._client.ask_owner(CALL, wire.encode(EndCalls(Cause.DECLINED, why), is_sound=True))
+            exit_without_cleanup()
 
     @contextmanager
     def refusing(self) -> Iterator[None]:

@@ -234,6 +234,8 @@ class TaskCaller:
         arguments = (target, *given[: len(rest)])[: len(arguments)]
         call = wire_call(entry, arguments, dict(zip(keywords, given[len(rest) :], strict=True)), self._scope)
         role = self._role_of(call)
+        if role.is_cleanup and self._owner.is_told_to_end and self._ends.is_behind_earlier_run:
+            self._owner.leave_replay("it was interrupted while it replayed its calls")
         if not call.is_wait:
             self._checkpoint = Checkpoint.here()
         is_failing = role.is_failing and not call.arguments and not self._owner.is_stopped  # A stop lets tasks finish.
