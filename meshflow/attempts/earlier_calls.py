@@ -29,6 +29,8 @@ class _CallKey(Struct):
     input_digest: str
 
     def difference(self, now: "_CallKey") -> str:
+        if not now.code and self.code:
+            return "it cleans up after a repeated call"
         if self.code != now.code:
             return "its code has changed"
         return "" if self.input_digest == now.input_digest else "its inputs have changed"

@@ -271,3 +271,33 @@ def test_a_cancelled_workflow_cleans_up_unless_its_run_is_cancelled(story, call,
     story.finish()
     assert story.effects == ("cool close" if action == "cancel" else "cool warm close")
     assert ("not waited for the clean-up" in story.warnings) == (action == "cancel")
+
+
+SLOW_TO_STOP = """
+@task
+def expose(folder, number, *, context):
+    try:
+        write(folder, context, "expose")
+        time.sleep(1e6)
+    finally:
+        {cleanup}
+"""
+
+
+def test_calls_that_are_cancelled_in_a_loop_clean_up_together(story):
+    cleanup = "write(folder, context, 'halt')\n        while count(folder, 'halt') < 2: time.sleep(0.01)\n        "
+    body = "calls = [expose(folder, 1), expose(folder, 2)]\n    while count(folder, 'expose') < 2: sleep(0.1)\n    "
+    body += "for call in calls: call.cancel()\n    act(folder, 'close').result()"
+    source = SLOW_TO_STOP.format(cleanup=cleanup + "write(folder, context, 'safe')")
+    story.mesh.start("task")
+    story.start(source + ORDER.format(retries=0, inner="pass", body=body))
+    assert (story.finish(), story.effects) == (State.COMPLETED, "expose expose halt halt safe safe close")
+
+
+def test_a_cleanup_that_is_the_first_call_of_a_cancelled_task_is_reported(story):
+    body = "call = expose(folder, 1); wait_for('go').result(); call.cancel(); act(folder, 'close').result()"
+    source = SLOW_TO_STOP.format(cleanup="act(folder, 'halt').result()")
+    story.start(source + ORDER.format(retries=0, inner="pass", body=body))
+    story.mesh.work_until(lambda: story.effects == "expose")
+    assert story.finish(go=1) is State.COMPLETED
+    assert "has not waited for the clean-up of 'expose'" in story.warnings

@@ -124,7 +124,7 @@ def test_an_edit_after_the_cleanup_of_a_completed_caller_keeps_its_calls(story):
     story.start(COMPLETED)
     story.finish()
     story.retry("analyze", "plot")
-    assert story.effects == "lock expose unlock analyze unlock plot"
+    assert story.effects == "lock expose unlock analyze plot"
     story.retry(again="expose")
     assert story.effects.endswith("plot lock expose unlock plot")
 
@@ -736,3 +736,33 @@ def test_a_stopped_retry_refunds_no_order_that_it_is_replaying(story):
     story.reach("act_3")
     story.run.stop()
     assert (story.finish(), story.effects) == (State.STOPPED, effects)
+
+
+PRICED = """
+@task
+def price(folder):
+    return 10
+
+@task(at_most_once=True)
+def ship(folder, amount, *, context):
+    write(folder, context, "ship")
+
+@task
+def root(folder, x):
+    {body}
+"""
+
+
+def test_a_refusal_after_a_repeated_call_skips_the_refund_and_warns(story):
+    body = "act(folder, 'charge').result()\n    try: ship(folder, price(folder).result()).result()\n    "
+    story.start(PRICED.format(body=body + "except BaseException: act(folder, 'refund').result(); raise"))
+    story.finish()
+    assert (story.retry("return 10", "return 20"), story.effects) == (State.ABORTED, "charge ship")
+    assert "has not waited for the clean-up of 'root'" in story.warnings
+
+
+def test_a_cleanup_repeats_with_a_warning_after_a_repeated_call(story):
+    story.start(PRICED.format(body="price(folder).result()\n    try: pass\n    finally: act(folder, 'close').result()"))
+    story.finish()
+    assert (story.retry("return 10", "return 20"), story.effects) == (State.COMPLETED, "close close")
+    assert "'act' (it cleans up after a repeated call)" in story.warnings

@@ -27,7 +27,7 @@ from meshflow.protocol.needs import Needs
 from meshflow.protocol.noted_adapter import as_noted
 from meshflow.protocol.outcome_adapter import read_outcome
 from meshflow.protocol.outcomes import Cause, Note, Topic
-from meshflow.protocol.records import Noted, TaskEnded, TaskStarted, ValuesLost
+from meshflow.protocol.records import Noted, State, TaskEnded, TaskStarted, ValuesLost
 
 _DEATHS = (Cause.CRASHED, Cause.OUT_OF_MEMORY, Cause.NODE_LOST)
 
@@ -132,13 +132,19 @@ class Attempts:
         """As `end`, but the caller must reschedule the task."""
         stop = self._fold.stop
         if end.task in self._fold.calls.with_handlers and not end.retry and read_outcome(end).cause in _DEATHS:
-            self._scheduler.record(as_noted(Note(Topic.DEAD_CALLER, repr(self._fold.tasks.names[end.task]))))
+            self.warn(Topic.DEAD_CALLER, end.task)
+        if end.state is State.FAILED and not end.retry and self._fold.calls.follows_failure(end.task):
+            self.warn(Topic.FAILED_CLEANUP, end.task)
         size_bytes = len(end.value.inline) + len(end.error) + len(end.reason + end.labels + end.needs)
         if rows := end.rows or end.new_rows:
             size_bytes += rows_bytes(rows) + sum(map(len, (end.inputs or {}).values()))
         for name in self._scheduler.record(end, size_bytes).unknown_limits:
             self._log.add(Noted(f"limit names {name!r}, which is no successor of the task; it is ignored", end.task))
         return [] if self._fold.stop is stop else self.stop_messages()
+
+    def warn(self, topic: Topic, task: int) -> None:
+        """Add a note on a task to the run."""
+        self._scheduler.record(as_noted(Note(topic, repr(self._fold.tasks.names[task]))))
 
     def lose(
         self, task: int, why: str, needs: Needs | None = None, *, is_preempted: bool = False, is_excused: bool = False

@@ -24,7 +24,7 @@ from meshflow.protocol.records import State, Stop, TaskEnded
 CANCEL_PATIENCE_S = 60.0
 """A cancelled run waits this long for the next of its callers to finish its clean-up."""
 
-_REPLAYED = Outcome(Cause.ABANDONED, "it has only replayed its calls, and has not cleaned up")
+_REPLAYED = Outcome(Cause.ABANDONED, "it has not cleaned up, because that could undo calls of the earlier run")
 
 
 class CallEndings:
@@ -57,7 +57,7 @@ class CallEndings:
         fold = self._fold
         name = fold.tasks.names[task]
         if task in fold.calls.refused:  # invariant 5
-            self.end_at_once(task, _REPLAYED)
+            self._skip_cleanup(task)
         if fold.stop is Stop.CANCEL and task in fold.calls.with_handlers and not fold.is_cleanup(task):
             self.end_caller(task, Outcome(Cause.KILLED, "cancelled"))
         if fold.states[task].is_final:
@@ -81,17 +81,26 @@ class CallEndings:
         earlier calls. Returns whether it was ended for invariant 5."""
         calls = self._fold.calls
         callers = [task, *(call.caller for call in calls.calls_above(task))]
-        if not calls.has_only_replayed(task) or not any(each in calls.with_handlers for each in callers):
+        if not calls.is_replaying(task) or not any(each in calls.with_handlers for each in callers):
             return False
         if self._fold.stop is not Stop.NONE:
             for each in callers:
-                self.end_at_once(each, _REPLAYED)
+                self._skip_cleanup(each)
             return True
+        self._warn_of_skipped_cleanup(task)
         attempt, node = self._scheduler.active.take(task)
         end = with_outcome(TaskEnded(task, attempt.attempt, State.ABORTED), Outcome(Cause.DECLINED, why))
         self._scheduler.log.add(then=self._attempts.log_end(end))
         self._attempts.cancel((attempt,), node)
         return True
+
+    def _skip_cleanup(self, task: int) -> None:
+        self._warn_of_skipped_cleanup(task)
+        self.end_at_once(task, _REPLAYED)
+
+    def _warn_of_skipped_cleanup(self, task: int) -> None:
+        if task in self._fold.calls.with_handlers and not self._fold.calls.has_only_replayed(task):
+            self._attempts.warn(Topic.UNFINISHED_CLEANUP, task)
 
     def cancel(self, call: Call, why: str) -> None:
         """Later tasks go first, so that no cancellation makes a task of the call ready."""
@@ -99,13 +108,16 @@ class CallEndings:
         outcome = Outcome(Cause.ABANDONED, why)
         tasks = [each for own in call.tasks for each in (own, *fold.instances(own))]
         has_begun = any(fold.attempts[task] for task in tasks if not fold.tasks.shapes[task].always)
+        has_cleanup = has_begun and any(fold.tasks.shapes[task].always for task in call.tasks)
         for task in reversed(tasks):
             if has_begun and fold.tasks.shapes[task].always and not fold.is_halted(task):
                 continue  # The `finally` of a called workflow.
             if task in fold.calls.with_handlers:
                 self.end_caller(task, outcome)
-            else:
-                self.end_at_once(task, outcome)
+                continue
+            if has_cleanup and task in self._scheduler.active and not fold.tasks.shapes[task].wait_name:
+                self._attempts.warn(Topic.EARLY_CLEANUP, task)
+            self.end_at_once(task, outcome)
 
     def end_at_once(self, task: int, outcome: Outcome) -> None:
         """End a called task without its clean-up."""

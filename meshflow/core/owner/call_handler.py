@@ -7,7 +7,8 @@ Invariants:
 """
 
 from collections.abc import Sequence
-from typing import assert_never, cast
+from contextlib import suppress
+from typing import NamedTuple, assert_never, cast
 
 from meshflow.core.dispatch.dispatch import Dispatcher
 from meshflow.core.owner.attempts import Attempts, CallWaiter
@@ -33,6 +34,7 @@ from meshflow.protocol.noted_adapter import (
     as_noted,
 )
 from meshflow.protocol.outcomes import Cause, Note, Outcome, Topic
+from meshflow.protocol.records import State
 from meshflow.protocol.structs import replace
 from meshflow.protocol.task_calls import (
     AWAIT_CALLS,
@@ -57,6 +59,12 @@ _UNASKED_BYTES = 4096
 """Results up to this size are sent with their ends, which saves a round trip."""
 
 
+class _Postponed(NamedTuple):
+    sender: NodeId
+    signal: Signal
+    attempt: int
+
+
 class CallHandler:
     """The calls of the dag run of `scheduler`."""
 
@@ -65,6 +73,8 @@ class CallHandler:
     ) -> None:
         self.waiters = attempts.waiting_callers
         """The callers that wait for the end of a call."""
+        self._postponed: dict[int, dict[str, _Postponed]] = {}
+        """By caller and key, the calls that wait for its cancelled ones (`dying_attempts.py`)."""
         self._diverged: dict[int, int] = {}
         """For each caller, the last restart after which it has made a call that no earlier attempt had made."""
         self._scheduler, self._attempts, self._fold = scheduler, attempts, scheduler.fold
@@ -76,9 +86,10 @@ class CallHandler:
     def signal(self, sender: NodeId, signal: Signal, task: int) -> None:
         """Process a signal of the current attempt of a task."""
         try:
-            if not isinstance(encoded := signal.arguments.get("request"), bytes):
-                raise PeerError(f"the signal {signal.action!r} has no request")
-            request = cast(CallRequest, wire.decode(CallRequest, encoded))
+            request = _request_in(signal)
+            if isinstance(request, StartCall) and self._attempts.dying.delays(task):
+                self._postponed.setdefault(task, {})[signal.key] = _Postponed(sender, signal, self._fold.attempts[task])
+                return
             may_hold = self._fold.tasks.shapes[task].needs or task in self._fold.needs.own
             if may_hold and not self._loans.begin_hold(task, str(signal.arguments.get(INSTRUMENTS, ""))):
                 return
@@ -100,7 +111,11 @@ class CallHandler:
             self._scheduler.log.add(then=[Send(sender, SignalAnswer(signal.key, None, str(refusal)))])
 
     def _must_wait(self, task: int, caller: Caller, request: ReadEnds) -> bool:
-        return request.start >= len(caller.ended) or self._attempts.dying.delays(task)
+        return request.start >= len(caller.ended) or self._awaits_dying(task, caller)
+
+    def _awaits_dying(self, task: int, caller: Caller) -> bool:
+        """An ending caller may clean up in its own code. Any other one must be free to cancel further calls."""
+        return caller.ending is not None and self._attempts.dying.delays(task)
 
     def _warn_of_old_node(self, node: NodeId) -> None:
         member = self._dispatcher.members.get(node)
@@ -240,13 +255,38 @@ class CallHandler:
             if task in fold.calls.holds:
                 self._loans.update(task)
             self.endings.update(task, fold.calls.callers[task])
+            if fold.states[task].is_final:
+                dying.note_end(task)
         dying.advance(now)
         for task in changed:
             if fold.states[task].is_final:
                 self.waiters.pop(task, None)
-            elif task in self.waiters and not dying.delays(task):
+            elif task in self.waiters and not self._awaits_dying(task, fold.calls.callers[task]):
                 waiter = self.waiters.pop(task)
                 self._answer(waiter.sender, waiter.key, self._ends(fold.calls.callers[task], waiter.start))
+            for each in () if dying.delays(task) else self._postponed.pop(task, {}).values():
+                if task in self._scheduler.active and each.attempt == fold.attempts[task]:
+                    self.signal(each.sender, each.signal, task)
+        if fold.calls.changed:
+            self.advance(now)
+
+    def late_signal(self, sender: NodeId, signal: Signal, task: int) -> None:
+        """Process a signal of an attempt that is not current. A cancelled task may make its first call to clean up."""
+        if task not in self._fold.calls.of_task or task in self._fold.calls.callers:
+            return
+        if self._fold.states[task] is State.CANCELLED:
+            with suppress(MeshflowError):
+                request = _request_in(signal)
+                if isinstance(request, WarnOfReplay):
+                    self._scheduler.record(as_noted(request.note))
+            self._scheduler.log.add(then=[Send(sender, SignalAnswer(signal.key, None, "the task was cancelled"))])
+
+
+def _request_in(signal: Signal) -> CallRequest:
+    """Raises PeerError."""
+    if not isinstance(encoded := signal.arguments.get("request"), bytes):
+        raise PeerError(f"the signal {signal.action!r} has no request")
+    return cast(CallRequest, wire.decode(CallRequest, encoded))
 
 
 def _is_sleep(request: StartCall) -> bool:

@@ -1,7 +1,7 @@
 """The cancelled attempts of called tasks whose processes may still run their own `finally`.
 
-Their ends are in the log at once. But their callers hear of nothing until the processes are gone, so that a shutter is
-not closed while its exposure goes on. This is not logged: a new owner does not wait.
+Their ends are in the log at once. But the next call of their caller waits until the processes are gone, so that a
+shutter is not closed while its exposure goes on. This is not logged: a new owner only warns.
 """
 
 import math
@@ -40,12 +40,22 @@ class DyingAttempts:
 
     def add(self, attempt: Attempt, node: NodeId) -> None:
         """The node is told to end the attempt."""
+        self._new.append(attempt)
+        self._assign(attempt, node)
+
+    def _assign(self, attempt: Attempt, node: NodeId) -> None:
         callers = (call.caller for call in self._fold.calls.calls_above(attempt.task))
         caller = next((task for task in callers if not self._fold.states[task].is_final), None)
         if caller is not None:
             self._attempts[attempt] = _Dying(node, caller)
             self._counts[caller] += 1
-            self._new.append(attempt)
+
+    def note_end(self, caller: int) -> None:
+        """A caller has ended, so the one above it must wait."""
+        for attempt, dying in [*self._attempts.items()] if self.delays(caller) else ():
+            if dying.caller == caller:
+                self.remove(attempt)
+                self._assign(attempt, dying.node)
 
     def delays(self, caller: int) -> bool:
         """Whether this task waits for any of them."""

@@ -29,6 +29,7 @@ from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.effects import Effect, Send
 from meshflow.protocol.member import NO_LINK, SLOW_INPUT, Member
 from meshflow.protocol.messages import Cancel, Owned
+from meshflow.protocol.outcomes import Topic
 from meshflow.protocol.records import Noted, Stop
 
 
@@ -80,6 +81,9 @@ class Liveness:
         for attempt in filter(self._takeover.supersedes, unknown):
             effects += self._attempts.lose(attempt.task, "the last owner has given it up", is_excused=True)
         stale = tuple([attempt for attempt in unknown if not self._takeover.adopt(attempt, node, now)])
+        for task in [each.task for each in stale if each.epoch < epoch and each not in self._attempts.cancelled]:
+            if self._fold.calls.is_cancelled_before_cleanup(task):  # See `dying_attempts.py`.
+                self._attempts.warn(Topic.EARLY_CLEANUP, task)
         if stale and (self._log.is_idle or any(attempt not in self._attempts.cancelled for attempt in stale)):
             self._attempts.cancel(stale, node)
         return effects

@@ -35,6 +35,8 @@ _SMALL_SIZE, _SIZE_PER_PAYLOAD = 500, 20
 _TINY_S = 0.002
 """Ranks would cost a notable part of tasks with a shorter mean duration."""
 
+_WAIT_DEPTH = 1000
+"""A called wait ranks as if it were so deep."""
 _CALL_RANK_S = 1e9
 """More than the rank of any task that was not called."""
 
@@ -136,7 +138,10 @@ class Ranking:
         """Each waiting caller keeps a process, so the deepest calls go first."""
 
         def rank(task: int) -> float:
-            return self._fold.calls.depth_of(task) * _CALL_RANK_S or (ranks([task])[0] if ranks else 0.0)
+            depth = self._fold.calls.depth_of(task)
+            if depth and self._fold.tasks.shapes[task].wait_name:  # Its caller may want to cancel the queued calls.
+                return _WAIT_DEPTH * _CALL_RANK_S
+            return depth * _CALL_RANK_S or (ranks([task])[0] if ranks else 0.0)
 
         return lambda tasks: [*map(rank, tasks)]
 

@@ -101,6 +101,8 @@ class Relay:
         if signal.action in (CALL, AWAIT_CALLS, END_CALLS):
             if (task := task_of(signal.key)) is not None and self._is_current(signal.key):
                 self.dag.calls.signal(sender, signal, task)
+            elif task is not None and signal.action == CALL and self.dag.fold.calls.callers:
+                self.dag.calls.late_signal(sender, signal, task)
             return []
         if signal.action in (SUSPEND, START_TIMEOUT):
             return self._from_caller(sender, signal, now)

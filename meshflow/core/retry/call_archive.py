@@ -151,13 +151,14 @@ class CallArchive:
             calls[logged.site] = replace(calls[logged.site], is_unrepeatable=True)
 
     def _add_result(self, row: AttemptRow) -> None:
-        """A task that cleans up runs again with its caller. A step with temporary outputs has its receipt."""
+        """A task with `always` runs again with its caller. A step with temporary outputs has its receipt."""
         path, spec = self.paths[row.task], self._table.spec_of(row.task)
         if path not in self.tasks or row.state is State.SKIPPED or self._history.keepable_end(row.task) is None:
             return
         is_cleanup = (self._logged[row.task].is_cleanup or spec.always) and not spec.at_most_once
         end, code = None, spec.fingerprint.partition(OF_LISTS)[0]
-        if code and not is_cleanup and row.temporary is None and row.limit is None:
+        runs_always = spec.always and not spec.at_most_once
+        if code and not runs_always and row.temporary is None and row.limit is None:
             summary = row.outcome.summary if row.outcome.cause is Cause.REUSED else f"kept: from run {self._run}"
             end = replace(self._history.entry_of(row), value=replace(row.value, holder=NO_NODE))
             end = with_outcome(end, Outcome(Cause.REUSED, summary, input_digest=row.outcome.input_digest))

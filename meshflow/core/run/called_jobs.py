@@ -24,6 +24,8 @@ def called_job(job: SingleJob, graph: TaskGraph) -> SingleJob:
     if call.lent and may_have_instrument(graph.calls, call.caller):
         code += write_loans(call.lent)  # The state of an instrument does not outlast its run.
     offer = offer_key(dag_run_name(job.attempt.run), path) if CALLS in graph.spec.reusing else ""
+    if offer and not graph.tasks.shapes[task].at_most_once and graph.calls.must_clean_up_again(task):
+        code = ""
     called = CalledAs(translate(job.name, local_names), path, code, offer, graph.calls.depth_of(task))
     inputs = [
         replace(each, task=translate(each.task, local_names), slot=each.slot and translate(each.slot, local_names))

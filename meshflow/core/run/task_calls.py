@@ -219,7 +219,11 @@ class TaskCalls:
         self.renewed: dict[int, None] = {}
         """The roots below which a task has made a result, instead of keeping one from before a retry."""
         self.refused: dict[int, None] = {}
-        """The callers above a task that has refused to run again, while all their calls were kept."""
+        """The callers above a task that has refused to run again, while `is_replaying` was true."""
+        self._with_kept_calls: dict[int, None] = {}
+        """The roots below which a task has kept its result from before a retry."""
+        self._acting: dict[int, None] = {}
+        """The callers below which a task other than a clean-up has made a new result."""
         self._attempted: dict[int, None] = {}
         """The roots below which the code of a task may have run without a result."""
         self._replayed: dict[int, None] = {}
@@ -293,6 +297,16 @@ class TaskCalls:
         """Whether any task of the run is in the `finally` of a called workflow that has begun."""
         is_cleanup = task in self.specs and self.specs[task].always
         return is_cleanup and any(attempts[each] for each in self.of_task[task].tasks if not self.specs[each].always)
+
+    def follows_failure(self, task: int) -> bool:
+        """Whether any task of the run is in the `finally` of a called workflow that has failed or was cancelled."""
+        return task in self.specs and self.specs[task].always and self.of_task[task].has_failure
+
+    def is_cancelled_before_cleanup(self, task: int) -> bool:
+        """Whether any task of the run was cancelled, and has a caller above it that may clean up."""
+        is_cancelled = task in self.failures and self.failures[task].state is State.CANCELLED
+        is_plain = is_cancelled and task not in self.callers and not (task in self.specs and self.specs[task].wait_name)
+        return is_plain and any(call.facts is not None and call.facts.has_handlers for call in self.calls_above(task))
 
     def root_of(self, task: int) -> int:
         """The task or instance of the dag that is above a called task; for other tasks, the task itself."""
@@ -398,12 +412,15 @@ class TaskCalls:
         self.cleanups.pop(end.task, None)
         if end.dependencies:
             self.records[end.task] = end.ended_at, end.dependencies, end.temporary.names if end.temporary else ()
-        if call.root not in self.renewed and self._is_new_result(end, self.specs[mapped], call):
+        if self._is_new_result(end, self.specs[mapped], call):
             self.renewed[call.root] = None
+            self._note_action(end.task)
+        elif end.facts is not None and end.facts.cause is Cause.REUSED:
+            self._with_kept_calls[call.root] = None
         is_refusal = end.state is State.ABORTED and read_outcome(end).cause is Cause.DECLINED
         if not is_refusal and self._may_have_acted(end, self.specs[mapped]):
             self._attempted[call.root] = None
-        if is_refusal and self.has_only_replayed(end.task):
+        if is_refusal and self.is_replaying(end.task):
             callers = {outer.caller: None for outer in self.calls_above(end.task)}
             self.refused |= callers
             self.changed |= callers
@@ -427,6 +444,22 @@ class TaskCalls:
         """Whether all ended calls below the root of any task have kept their results from before a retry."""
         root = self.root_of(task)
         return root not in self.renewed and root not in self._attempted
+
+    def is_replaying(self, task: int) -> bool:
+        """Whether a clean-up below that root could undo calls from before the retry, or would undo nothing."""
+        return self.root_of(task) in self._with_kept_calls or self.has_only_replayed(task)
+
+    def _note_action(self, task: int) -> None:
+        """A caller or a wait only passes results on."""
+        is_passive = task in self.callers or (task in self.specs and self.specs[task].wait_name)
+        for call in () if is_passive else self.calls_above(task):
+            if call.caller in self._acting:
+                return
+            self._acting[call.caller] = None
+
+    def must_clean_up_again(self, task: int) -> bool:
+        """Whether a called task cleans up for a caller that has not only replayed its calls."""
+        return any(call.outlasts_ending and call.caller in self._acting for call in self.calls_above(task))
 
     def _may_have_acted(self, end: TaskEnded, spec: TaskSpec) -> bool:
         if end.state is State.COMPLETED or not end.attempt or spec.wait_name or end.task in self.callers:

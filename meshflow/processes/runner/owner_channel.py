@@ -177,6 +177,17 @@ class OwnerChannel:
             threading.Thread(target=interrupt_if_stuck, args=arguments, name="meshflow-calls", daemon=True).start()
 
     @contextmanager
+    def reporting_late_cleanup(self, task: str) -> Iterator[None]:
+        """For the first request. The owner ends a cancelled task at once if it has made no call yet."""
+        is_terminated = isinstance(sys.exception(), Terminated)
+        try:
+            yield
+        except RequestFailed:
+            if is_terminated:
+                self.warn(Note(Topic.UNFINISHED_CLEANUP, repr(task), task))
+            raise
+
+    @contextmanager
     def refusing_retry(self) -> Iterator[None]:
         """As `refusing`, for a call that differs from those before a retry. The owner may forbid the clean-up."""
         with self.refusing():

@@ -85,10 +85,11 @@ class TaskCaller:
         self._replay: Replay | None = None
         """None: no earlier attempt has made calls."""
         self._has_caught_up = False
-        self._ends = EndedCalls(
-            self._read_ends,
-            lambda key: client.ask(GetBlob(workflow_of(job.attempt.run), key)),
-        )
+        with self._owner.reporting_late_cleanup(attempt.defined_as):
+            self._ends = EndedCalls(
+                self._read_ends,
+                lambda key: client.ask(GetBlob(workflow_of(job.attempt.run), key)),
+            )
         salt = self._ends.salt
         if salt is None:  # This owner cannot tell whether others have used an instrument since the last attempt.
             salt = repr(job.attempt) if job.needs.declared.named else ""
