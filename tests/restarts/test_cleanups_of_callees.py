@@ -286,12 +286,14 @@ def expose(folder, number, *, context):
 
 def test_calls_that_are_cancelled_in_a_loop_clean_up_together(story):
     cleanup = "write(folder, context, 'halt')\n        while count(folder, 'halt') < 2: time.sleep(0.01)\n        "
-    body = "calls = [expose(folder, 1), expose(folder, 2)]\n    while count(folder, 'expose') < 2: sleep(0.1)\n    "
+    body = "calls = [expose(folder, 1), expose(folder, 2)]\n    "
+    body += "while count(folder, 'expose') < 2: act(folder, 'look').result()\n    "
     body += "for call in calls: call.cancel()\n    act(folder, 'close').result()"
     source = SLOW_TO_STOP.format(cleanup=cleanup + "write(folder, context, 'safe')")
     story.mesh.start("task")
     story.start(source + ORDER.format(retries=0, inner="pass", body=body))
-    assert (story.finish(), story.effects) == (State.COMPLETED, "expose expose halt halt safe safe close")
+    assert story.finish() is State.COMPLETED
+    assert story.effects.replace("look ", "") == "expose expose halt halt safe safe close"
 
 
 def test_a_cleanup_that_is_the_first_call_of_a_cancelled_task_is_reported(story):
@@ -301,3 +303,19 @@ def test_a_cleanup_that_is_the_first_call_of_a_cancelled_task_is_reported(story)
     story.mesh.work_until(lambda: story.effects == "expose")
     assert story.finish(go=1) is State.COMPLETED
     assert "has not waited for the clean-up of 'expose'" in story.warnings
+
+
+def test_the_cleanup_of_a_called_workflow_waits_for_its_running_task_in_a_stopping_run(story):
+    Path("library.py").write_text(
+        HEADER + LEAVES + "import time\n@task\ndef expose(folder, *, context):\n    write(folder, context, 'expose')\n"
+        "    while not os.path.exists(folder + '/stopped'): time.sleep(0.01)\n"
+        "    time.sleep(0.5); write(folder, context, 'done')\n"
+        "@workflow\ndef measure(folder):\n    try: return act(folder, 'read', after=expose(folder))\n"
+        "    finally: act(folder, 'warm')"
+    )
+    story.mesh.start("task")
+    story.start("import library" + ORDER.format(retries=0, inner="pass", body="library.measure(folder).result()"))
+    story.mesh.work_until(lambda: story.effects == "expose")
+    story.run.stop()
+    (story.ledger.folder / "stopped").touch()
+    assert (story.finish(), story.effects) == (State.STOPPED, "expose done warm")

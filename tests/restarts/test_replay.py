@@ -408,7 +408,8 @@ def root(folder, x):
 
 def test_threads_do_not_swap_sleeps_of_different_lengths(story):
     story.start(SLEEPERS)
-    story.mesh.work_until(lambda: story.effects == "remind" and open_tasks(story.run) - {"root"} == {"sleep_2", "go"})
+    long_sleeps = ({"sleep", "go"}, {"sleep_2", "go"})  # Either thread may have made the first call.
+    story.mesh.work_until(lambda: story.effects == "remind" and open_tasks(story.run) - {"root"} in long_sleeps)
     story.restart_at("go")
     story.mesh.work_until(lambda: "go on" in story.effects)
     assert story.effects == "remind go on"

@@ -2,7 +2,8 @@
 
 Invariants:
 1. A task of the dag with `always` starts when only clean-up tasks are left, and after its parents among them.
-2. A called clean-up task starts as soon as its parents have ended, because its caller may wait for it.
+2. A called clean-up task starts as soon as its parents, and the other tasks of its call that are no clean-ups, have
+   ended, because its caller may wait for it.
 """
 
 from collections.abc import Iterable, Sequence
@@ -46,7 +47,11 @@ class Cleanups:
         def has_ended(task: int) -> bool:  # A stopping run does not count the ends of instances.
             return all(states[each].is_final for each in (task, *graph.instances(task)))
 
+        def earlier(task: int) -> list[int]:
+            others = [each for each in graph.calls.of_task[task].tasks if each not in self._called]
+            return [*(parent for parent, _ in graph.parents(task)), *others]
+
         due = self.own if self.are_due(open_count) else {}
         own = [task for task in due if all(parent not in due for parent, _ in graph.parents(task))]
-        called = [task for task in self._called if all(has_ended(parent) for parent, _ in graph.parents(task))]
+        called = [task for task in self._called if all(map(has_ended, earlier(task)))]
         return own + called
