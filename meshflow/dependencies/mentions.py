@@ -54,6 +54,13 @@ _TEST_IN_CODE = re.compile(
 )
 _TEST_IN_SHELL = re.compile(r"\s-[efdsrL]\s+\S+\s*(?:\]|&&|;)|2>\s*/dev/null|\|\||\bnullglob\b")
 
+_COMPUTED_TEST_IN_CODE = re.compile(
+    r"""\b(?:dir[._]exists\(|isdir\(|(?:file[._]exists|isfile)\((?!\s*(?:[\w.]+\(\s*)?["']))"""
+)
+_COMPUTED_TEST_IN_SHELL = re.compile(r"""(?:\[|\btest)\s+(?:!\s+)?-[efdsrL]\s+"?\$(?:\{?\w+\}?"?\s|\(|\S*/)""")
+"""These leave out a path with a fixed start, or a fixed ending alone, whose files a step gets."""
+_INSISTS = re.compile(r"\b(?:stop|stopifnot|assert|abort|error|die|quit|exit|mkdir|dir[._]create)\b")
+
 
 @dataclass(slots=True)
 class Mentions:
@@ -93,8 +100,10 @@ class Mentions:
     tolerates_missing_files: bool = False
     """Whether it tests for files, lists them, or catches errors."""
     lists_computed_folder: bool = False
-    may_miss_folders: bool = False
-    """Whether code that is neither Python, whose lookups are observed, nor a shell's tolerates missing files."""
+    has_optional_file: bool = False
+    """Whether code other than Python, whose lookups are observed, goes on without a file whose name it computes."""
+    searches_top: bool = False
+    """Whether it lists its start folder to choose files there."""
 
     def update(self, other: "Mentions") -> None:
         """Add those of a script that the code uses."""
@@ -116,7 +125,8 @@ class Mentions:
         self.fragments |= other.fragments
         self.tolerates_missing_files |= other.tolerates_missing_files
         self.lists_computed_folder |= other.lists_computed_folder
-        self.may_miss_folders |= other.may_miss_folders
+        self.has_optional_file |= other.has_optional_file
+        self.searches_top |= other.searches_top
 
     def add_path(self, text: str) -> None:
         """Add a text that may be a path or a pattern, and may have `UNKNOWN` parts."""
@@ -144,7 +154,9 @@ class Mentions:
             name = _WILDCARDS.sub("*", _COMPUTED.sub("*", rest.lstrip("/")))
             if posixpath.normpath(start) == "." and "." in name and _normalized(name) == name:
                 self.anywhere.add(name)
-            self.add_listing(posixpath.dirname(start))
+                self.patterns.add(EVERYTHING)
+            else:
+                self.add_listing(posixpath.dirname(start))
         elif _COMPUTED.search(text):
             self.add_path(_WILDCARDS.sub(UNKNOWN, text))
         elif path := _normalized(_WILDCARDS.sub("*", text)):
@@ -154,6 +166,7 @@ class Mentions:
         """Add a folder that the code lists."""
         if posixpath.normpath(folder) == ".":
             self.patterns.add(EVERYTHING)
+            self.searches_top = True
         elif _COMPUTED.search(folder) or "*" in folder:
             self.add_pattern(f"{folder}/*")
         elif path := _normalized(folder):
@@ -176,9 +189,9 @@ class Mentions:
                 self.add_listing(listing[1] or ".")
             else:
                 self.add_listing(UNKNOWN)
-        if self.lists_computed_folder or _TEST_IN_CODE.search(text):
-            self.tolerates_missing_files = True
-            self.may_miss_folders = True
+                self.has_optional_file = True
+        self.tolerates_missing_files |= bool(_TEST_IN_CODE.search(text))
+        self.has_optional_file |= _has_optional_file(_COMPUTED_TEST_IN_CODE, text)
 
 
 class CommandMentions:
@@ -207,6 +220,7 @@ class CommandMentions:
             self._add_call([*map(Argument, text.words)])
             return
         self.found.tolerates_missing_files |= bool(_TEST_IN_SHELL.search(text.source))
+        self.found.has_optional_file |= _has_optional_file(_COMPUTED_TEST_IN_SHELL, text.source)
         parsed = outline(text.source)
         for call in (*parsed.calls, *parsed.loose_calls):
             for operator, word in call.redirections:
@@ -243,7 +257,11 @@ class CommandMentions:
         if name in _NON_READING:
             return
         self.found.calls.add((program, *rest))
-        if (name == "ls" and not operands) or "." in operands:
+        if name == "ls" and operands in ([], ["."]):
+            self.found.add_listing(self._folders[-1])
+        elif "." in operands and self._folders[-1] == ".":  # It may be the target, as in `cp a .`.
+            self.found.patterns.add(EVERYTHING)
+        elif "." in operands:
             self.found.add_listing(self._folders[-1])
         if name in ("ls", "find") and operands and _COMPUTED.match(operands[0]):
             self.found.add_listing(UNKNOWN)
@@ -292,6 +310,15 @@ class CommandMentions:
 
     def _located(self, word: str) -> list[str]:
         return [_normalized(posixpath.join(folder, word)) for folder in self._folders]
+
+
+def _has_optional_file(test: re.Pattern[str], text: str) -> bool:
+    """Whether the code has such a test, and neither gives up nor makes a folder in that line or its block."""
+    for line, following in pairwise([*text.splitlines(), ""]):
+        block = following if line.rstrip().endswith(("{", "then")) else ""
+        if test.search(line) and not _INSISTS.search(f"{line} {block}"):
+            return True
+    return False
 
 
 def _started_script(program: str, arguments: Sequence[str]) -> str:

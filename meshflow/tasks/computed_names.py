@@ -2,14 +2,16 @@
 
 Code that tests for files or lists them goes on without a word if one is missing, and the kernel reports no failed
 lookups of a program. So the project is searched for the paths that the texts in the code can *spell*, in any language.
-One part of a path may be unknown, because a row fills it in: `"config"` and `".yml"` spell `config/*.yml`.
+One part of a path may be unknown, because a row fills it in: `"config"` and `".yml"` spell `config/*.yml`. Names may
+also come from data. Then the run can only say that the project has further files.
 """
 
 import os
 import posixpath
+import re
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
-from functools import cache
+from functools import cache, cached_property
 from itertools import filterfalse, islice
 from typing import NamedTuple
 
@@ -25,7 +27,13 @@ _SAMPLED_FOLDERS = 20
 """So many folders with unknown names stand for all rows."""
 _MAX_FOUND = 20
 """Of each kind, for one step."""
+_MAX_FOLDERS = 200
+_SAMPLED_FILES = 5
 _UNKNOWN = "*"
+
+_is_about_project = re.compile(
+    r"(?i)readme|licen[cs]e|changelog|citation|makefile|requirements|.*\.(?:md|rproj|lock|toml)$"
+).match
 
 
 class Spelled(NamedTuple):
@@ -34,7 +42,14 @@ class Spelled(NamedTuple):
     names: list[str]
     templates: list[str]
     """Texts for `Pattern`, with one star."""
+
+
+class _Listing(NamedTuple):
+    """What no step declares in one folder, without scripts and environments."""
+
+    files: list[str]
     folders: list[str]
+    words: frozenset[str]
 
 
 class _Declared:
@@ -44,8 +59,6 @@ class _Declared:
         patterns = [*map(Pattern, {*texts} - {ALL})]
         self._names = {each.literals[0] for each in patterns if not each.wildcards}
         self._patterns = [each for each in patterns if each.wildcards]
-        self.folders = {tree for each in patterns for tree in covering(each.top + "_") if is_tree(tree)}
-        """Those above the files."""
 
     def includes(self, key: str) -> bool:
         return not self._names.isdisjoint(covering(key)) or any(each.covers(key) for each in self._patterns)
@@ -59,19 +72,28 @@ class ComputedNames:
         self._outputs = _Declared(outputs)
         self._declared = _Declared([*inputs, *outputs])
         self.names_in = cache(self._list)
-        self._spelled_by = cache(self._search)
+        self._undeclared_in = cache(self._list_undeclared)
+        self._spelled_in = cache(self._spell_names)
         self._unclaimed = cache(lambda text: self._matches(text, self._declared))
 
     def spelled(self, mentions: Mentions, declared: Collection[str]) -> Spelled:
         """For a step with this code and these files."""
         if not mentions.tolerates_missing_files:
-            return Spelled([], [], [])
+            return Spelled([], [])
         stems = [posixpath.basename(text).partition(".")[0] for text in declared]
         words = mentions.fragments.union(*map(FRAGMENT.findall, declared)).difference(*map(FRAGMENT.findall, stems))
-        found = self._spelled_by(frozenset(words))
-        own = {*mentions.written, *mentions.made_folders}
-        folders = [tree for tree in found.folders if mentions.may_miss_folders and own.isdisjoint((tree, tree[:-1]))]
-        return Spelled([name for name in found.names if name not in own], found.templates, folders)
+        files = {key: text for key, text in self._walk("", "", frozenset(words)) if not is_tree(key)}
+        names = [key for key, text in files.items() if text == escape(key) and key not in mentions.written]
+        templates = dict.fromkeys(text for key, text in files.items() if text != escape(key))
+        return Spelled(names[:_MAX_FOUND], [*templates][:_MAX_FOUND])
+
+    def maybe_missed(self, mentions: Mentions, supplied: Collection[str], inputs: Collection[str]) -> list[str]:
+        """For code that may use any file of the project: some that fit none of the `supplied` texts for `Pattern`.
+        One that fits its `inputs` too says nothing about their mates."""
+        if not mentions.has_optional_file and not mentions.searches_top:
+            return []
+        understood = _Declared(text for text in supplied if not any(map(Pattern(text).covers, inputs)))
+        return [*islice(filterfalse(understood.includes, self._data_files), _MAX_FOUND)]
 
     def left_out_of_listings(self, mentions: Mentions, inputs: Collection[str], alone: Collection[str]) -> list[str]:
         """The files that a step would list beside its inputs. Only the step has the patterns that are `alone`. Others
@@ -97,45 +119,56 @@ class ComputedNames:
         return [*islice((key for key in others if not key.endswith(SUFFIXES)), _MAX_FOUND)]
 
     def _list(self, folder: str) -> list[str]:
-        with suppress(OSError), os.scandir(f"{self._top}/{folder}") as entries:
+        path = f"{self._top}/{folder}"
+        with suppress(OSError), os.scandir(path) as entries:
             visible = [each for each in islice(entries, _MAX_ENTRIES) if not each.name.startswith((".", "__"))]
-            return sorted(each.name + "/" * each.is_dir() for each in visible)
+            return sorted(each.name + "/" * _is_folder(each) for each in visible)
         return []
 
-    def _search(self, words: frozenset[str]) -> Spelled:
-        names: list[str] = []
-        templates: dict[str, None] = {}
-        folders: list[str] = []
-        for key, text in self._walk("", "", words):
-            if is_tree(key):
-                is_plain = _UNKNOWN not in text and key not in self._declared.folders
-                if is_plain and not self._declared.includes(key) and not any(map(key.startswith, folders)):
-                    folders.append(key)
-            elif self._outputs.includes(key) or key.endswith(SUFFIXES):
-                continue
-            elif Pattern(text).wildcards:
-                templates[text] = None
-            elif not self._declared.includes(key):
-                names.append(key)
-        return Spelled(names[:_MAX_FOUND], [*templates][:_MAX_FOUND], folders[:_MAX_FOUND])
+    def _list_undeclared(self, folder: str) -> _Listing:
+        names = [name for name in self.names_in(folder) if not self._declared.includes(folder + name)]
+        files = [name for name in names if not is_tree(name) and not name.endswith(SUFFIXES)]
+        folders = [*filter(is_tree, names)] if folder.count("/") < _MAX_DEPTH else []
+        folders = [name for name in folders if not is_environment(f"{self._top}/{folder}{name}")]
+        return _Listing(files, folders, frozenset(FRAGMENT.findall(" ".join(names))))
+
+    @cached_property
+    def _data_files(self) -> list[str]:
+        """Some of each folder that no step declares, the upper ones first."""
+        found: list[str] = []
+        worklist = [""]
+        for folder in islice(worklist, _MAX_FOLDERS):
+            listing = self._undeclared_in(folder)
+            found += [folder + name for name in islice(filterfalse(_is_about_project, listing.files), _SAMPLED_FILES)]
+            worklist += [folder + name for name in listing.folders[:_SAMPLED_FOLDERS]]
+        return found
+
+    def _spell_names(self, folder: str, words: frozenset[str]) -> dict[str, str]:
+        """The texts for `Pattern` of the undeclared names in a folder that the words spell, by some of these names."""
+        listing = self._undeclared_in(folder)
+        files = {_with_unknown_part(name, words): name for name in listing.files}
+        found = {name: text for text, name in files.items() if not text.endswith(_UNKNOWN)}
+        folders = {name: _with_unknown_part(name, words) for name in listing.folders}
+        of_rows = [name for name, text in folders.items() if text != escape(name) and folder]
+        known = [name for name, text in folders.items() if text == escape(name)]
+        return found | {name: folders[name] for name in (*known, *of_rows[:_SAMPLED_FOLDERS])}
 
     def _walk(self, folder: str, pattern: str, words: frozenset[str]) -> Iterator[tuple[str, str]]:
         """The keys below a folder that the words spell, each with its text for `Pattern`."""
-        unknown_folders = 0
-        for name in filterfalse(lambda name: self._declared.includes(folder + name), self.names_in(folder)):
-            text = pattern + _with_unknown_part(name, words)
-            wildcards = len(Pattern(text).wildcards)
-            if wildcards > 1 or text.endswith(_UNKNOWN):
-                continue
-            if is_tree(name) and wildcards:
-                unknown_folders += 1
-                if not folder or unknown_folders > _SAMPLED_FOLDERS:
-                    continue
-            if is_tree(name) and (folder.count("/") >= _MAX_DEPTH or is_environment(f"{self._top}/{folder}{name}")):
-                continue
-            yield folder + name, text
-            if is_tree(name):
-                yield from self._walk(folder + name, text, words)
+        for name, own in self._spelled_in(folder, words & self._undeclared_in(folder).words).items():
+            key = folder + name
+            text = pattern + own
+            has_two_unknown_parts = own != escape(name) and pattern != escape(folder)
+            if not has_two_unknown_parts:
+                yield key, text
+                yield from self._walk(key, text, words) if is_tree(name) else ()
+
+
+def _is_folder(entry: os.DirEntry[str]) -> bool:
+    try:
+        return entry.is_dir()
+    except OSError:  # A loop of links.
+        return False
 
 
 def _with_unknown_part(name: str, words: Collection[str]) -> str:

@@ -9,9 +9,10 @@ import os
 import posixpath
 import re
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import cache
+from itertools import islice
 from pathlib import PurePath
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -41,6 +42,7 @@ _MAX_LISTED = 10 * MAX_FILES
 """A step stores the names in its lists, and each row reads them."""
 
 _KINDS_IN_IMAGES = ("docker", "nbdocker")
+_LOADED_SCRIPTS = (".R", ".r", ".sh", ".bash", ".jl")
 _CONFIGURATIONS = (".json", ".yaml", ".yml", ".toml", ".ini", ".cfg", ".conf")
 
 _is_file_name = re.compile(r"(?:[\w.@+-]+/)*[\w.@+-]*\.[A-Za-z]\w{0,11}").fullmatch
@@ -79,6 +81,7 @@ class InputSelector:
         self._environments = EnvironmentSelector(lambda top, key: self._of_script(top, key, frozenset()))
         self._outputs_for = cache(self._find_outputs)
         self._is_declared = cache(self._find_declaration)
+        self._scripts_matching = cache(self._find_scripts)
         self._computed_in = cache(lambda top: ComputedNames(top, self._inputs, self._outputs))
         self._inputs: set[str] = set()
         self._outputs: dict[str, Pattern] = {}
@@ -137,6 +140,8 @@ class InputSelector:
         scripts = {key: self._of_script(copy, key, modules) for key in keys}
         for each in scripts.values():
             found.update(each)
+        for key in self._listed_scripts(found.patterns):
+            found.update(self._of_script(self._projects[0], key, modules))
         add_makefiles(found, self._projects[0])
         for text in [*found.inline_python]:
             found.update(python_mentions.of_source(text, "", modules))
@@ -146,6 +151,15 @@ class InputSelector:
             found.started_scripts = [key for key in found.started_scripts if key not in keys]
         step._add_own_mentions(found)
         return found, scripts
+
+    def _listed_scripts(self, patterns: Collection[str]) -> list[str]:
+        """Code may load all scripts of a folder, as `for file in lib/*.sh` does."""
+        return [key for text in sorted(patterns) if Pattern(text).top for key in self._scripts_matching(text)]
+
+    def _find_scripts(self, text: str) -> list[str]:
+        parts = Pattern(f"{text}*" if is_tree(text) else text).literals
+        keys = glob.iglob("*".join(map(glob.escape, parts)), root_dir=self._projects[0])
+        return sorted(key for key in islice(keys, MAX_FILES) if key.endswith(_LOADED_SCRIPTS))
 
     def _drop_files_of_others(self, mentions: Mentions, shared: Mentions) -> None:
         """A script that several steps share names the outputs of all, and computes the names of their inputs."""
@@ -197,7 +211,7 @@ class InputSelector:
 
         computed = self._computed_in(top)
         spelled = computed.spelled(mentions, declared)
-        doubtful = {*spelled.folders, *computed.beside_project(mentions, declared)}
+        doubtful = {*computed.beside_project(mentions, declared)}
         doubtful.update(computed.left_out_of_listings(mentions, use.inputs, required))
         asked = {*(present - settings), *filter(_is_file_name, names - present), *spelled.names}
         guesses = self._guesses(mentions, top, declared)
@@ -205,6 +219,8 @@ class InputSelector:
         endings = sorted(mentions.endings) if use.inputs else []
         templates = use.values.templates
         wanted = (*asked, *listed, *settings, *hidden, *guesses, *spelled.templates, *(patterns - {EVERYTHING}))
+        if not step._trace:  # A trace shows what it misses.
+            doubtful.update(computed.maybe_missed(mentions, [*wanted, *(f"*{each}" for each in endings)], use.inputs))
         if not (wanted or endings or templates):
             step._take_wanted(unavailable=sorted(elsewhere | excess | doubtful))
             return
@@ -254,9 +270,13 @@ class InputSelector:
         commands = {f"{word}/" for word in mentions.subcommands if word.isalpha() and self._outputs_for(f"{word}/")}
         texts = filter(_is_key, (mentions.guesses - commands) | searched | settings_files.package_folders(mentions))
         patterns = [Pattern(text) for text in texts if text.rstrip("/") not in {*mentions.written, *declared}]
-        existing = [each for each in patterns if self._is_folder(f"{top}/{each.top}")]
+        existing = [each for each in patterns if self._is_folder(f"{top}/{each.top}") or self._is_for_outputs(each)]
         existing = [each for each in existing if not self._environments.above(top, each.text)]
         return {each.text for each in existing if not any(map(each.covers, declared))}
+
+    def _is_for_outputs(self, pattern: Pattern) -> bool:
+        """Their folder may not exist before the first run."""
+        return not is_tree(pattern.text) and bool(self._outputs_for(pattern.text))
 
 
 def _is_key(path: str) -> bool:

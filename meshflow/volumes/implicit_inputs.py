@@ -104,6 +104,7 @@ class ImplicitInputs:
             if not self._is_for_declared(pattern):
                 self._add_pattern(pattern)
         self._add_values(values)
+        self.withheld.difference_update(self.keys, scripts, inputs)
         self.keys = [key for key in dict.fromkeys(self.keys) if key not in scripts]
 
     def _sidecars(self, inputs: Collection[str]) -> list[str]:

@@ -266,15 +266,17 @@ class Staging:
         if (paths := interim.failed_lookups()) and folder_of(self._volume) is not None:
             keys = {path.removeprefix(f"{folder}/") for path in paths if path.startswith(f"{folder}/")}
             keys = {key for key in keys if not self._is_output(key) and not is_scratch(key, self._scratch)}
-            found = [key for key in keys if not os.path.lexists(f"{folder}/{key}") and self._project_has(key)]
+            keys = {key for key in keys if not os.path.lexists(f"{folder}/{key}")}
+            found = [key for key in keys if self.storage.exists(key)]
             if unforeseen := sorted({*found} - missed):  # A kept result would not have the note.
                 observer.add(Dependency(Kind.UNKNOWN, f"it has missed {unforeseen[0]}"))
-            missed.update(found)
+            missed.update(found, filter(self._is_visible_folder, keys.difference(found)))
         if missed := {key for key in missed if not os.path.lexists(f"{folder}/{key}")}:
             remarks.tell(Topic.MISSED_FILE, self._task, format_keys(missed, 3))
 
-    def _project_has(self, key: str) -> bool:
-        return self.storage.exists(key) or bool(self.storage.names_in(f"{key}/"))
+    def _is_visible_folder(self, key: str) -> bool:
+        """Code looks for hidden ones, such as `.git`, to find the top of the project."""
+        return not key.startswith(".") and bool(self.storage.names_in(f"{key}/"))
 
     def _is_owned(self, key: str) -> bool:
         return any(covers(tree, key) for tree in self.owned)

@@ -40,7 +40,6 @@ def in_shell(text):
         (in_r("d <- 'config'; file.exists(file.path(d, paste0(s, '.yml')))"), "config/*.yml"),
         (in_r("tryCatch(readLines(file.path(d, 'overrides', s, 'params.ini')))"), "overrides/*/params.ini"),
         (in_r("file.exists(file.path(dirname(path), 'notes.txt'))"), "data/notes.txt"),
-        (in_r("dir.exists('logs')"), "logs/"),
         (in_shell('[ -e "$s.exclude" ] && echo yes'), "*.exclude"),
         (python_mentions.of_source("try: open(Path(x).parent / 'notes.txt')\nexcept OSError: pass"), "data/notes.txt"),
     ],
@@ -58,7 +57,7 @@ def test_the_texts_of_the_code_spell_the_path(computed, mentions, expected):
     ],
 )
 def test_required_declared_and_created_paths_are_not_searched(computed, mentions):
-    assert computed.spelled(mentions, INPUTS | OUTPUTS) in (([], [], []), ([], ["data/*.txt"], []))
+    assert computed.spelled(mentions, INPUTS | OUTPUTS) == ([], ["data/*.txt"] * mentions.tolerates_missing_files)
 
 
 @pytest.mark.parametrize(
@@ -78,3 +77,22 @@ def test_an_undeclared_file_above_the_project_is_named(computed):
     mentions = in_shell("cat ../beside.txt ../absent.txt")
     assert computed.beside_project(mentions, INPUTS) == ["../beside.txt"]
     assert computed.beside_project(mentions, {"../beside.txt"}) == []
+
+
+@pytest.mark.parametrize(
+    ("mentions", "is_reported"),
+    [
+        (in_shell("mate=${1/_R1/_R2}\nif [ -f $mate ]; then\n  cat $mate\nfi"), True),
+        (in_shell("ls | grep run"), True),
+        (in_r("if (file.exists(file.path(cfg$masks, s))) mask()"), True),
+        (in_r("list.files(pattern = 'csv')"), True),
+        (in_r("dir.exists('logs')"), True),
+        (python_mentions.of_source("os.listdir()"), True),
+        (in_shell('if [ ! -f "$1" ]; then\n  exit 1\nfi; cp "$1" .'), False),
+        (in_r("stopifnot(file.exists(path))\nif (!dir.exists(d)) dir.create(d)\nfile.exists('a.txt')"), False),
+        (python_mentions.of_source("os.path.exists(name)"), False),
+    ],
+)
+def test_code_that_may_use_any_file_is_told_of_the_others(computed, mentions, is_reported):
+    expected = ["s1.exclude", "data/notes.txt", "data/s1.meta", "logs/old.log", "overrides/s1/params.ini"]
+    assert computed.maybe_missed(mentions, ["config/*.yml", "data/*"], INPUTS) == (expected if is_reported else [])

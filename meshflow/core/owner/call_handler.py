@@ -7,7 +7,6 @@ Invariants:
 """
 
 from collections.abc import Sequence
-from contextlib import suppress
 from typing import NamedTuple, assert_never, cast
 
 from meshflow.core.dispatch.dispatch import Dispatcher
@@ -274,12 +273,15 @@ class CallHandler:
         """Process a signal of an attempt that is not current. A cancelled task may make its first call to clean up."""
         if task not in self._fold.calls.of_task or task in self._fold.calls.callers:
             return
-        if self._fold.states[task] is State.CANCELLED:
-            with suppress(MeshflowError):
-                request = _request_in(signal)
-                if isinstance(request, WarnOfReplay):
-                    self._scheduler.record(as_noted(request.note))
-            self._scheduler.log.add(then=[Send(sender, SignalAnswer(signal.key, None, "the task was cancelled"))])
+        if self._fold.states[task] is not State.CANCELLED:
+            return
+        try:
+            request = _request_in(signal)
+        except PeerError:
+            return
+        if isinstance(request, WarnOfReplay):
+            self._scheduler.record(as_noted(request.note))
+        self._scheduler.log.add(then=[Send(sender, SignalAnswer(signal.key, None, "the task was cancelled"))])
 
 
 def _request_in(signal: Signal) -> CallRequest:
