@@ -766,3 +766,14 @@ def test_a_cleanup_repeats_with_a_warning_after_a_repeated_call(story):
     story.finish()
     assert (story.retry("return 10", "return 20"), story.effects) == (State.COMPLETED, "close close")
     assert "'act' (it cleans up after a repeated call)" in story.warnings
+
+
+def test_a_retry_that_has_dropped_a_call_cleans_up_after_a_new_wait(story):
+    body = "act(folder, 'charge').result(); decline(folder).result()\n    try: wait_for('ok').result()\n    "
+    story.start(CAUGHT.format(retries=0, body=body + "finally: act(folder, 'refund').result()"))
+    story.finish()
+    Path("flow.py").write_text(Path("flow.py").read_text().replace("; decline(folder).result()", ""))
+    story.run = story.run.retry()
+    story.reach("ok")
+    story.run.cancel()
+    assert (story.finish(), story.effects) == (State.CANCELLED, "charge declined refund")

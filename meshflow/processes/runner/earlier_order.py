@@ -54,7 +54,7 @@ class EarlierOrder:
                 )
             if self._undoing and self._has_found_any and not is_harmless:
                 raise UsageError(f"task {name!r} has a new call: {UNDONE}")
-            self._has_new_calls |= not is_harmless
+            self._has_new_calls = True
             return None
         self._keys[site] = key
         self._has_found_any = True
