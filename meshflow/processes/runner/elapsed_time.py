@@ -25,7 +25,7 @@ _EXITS = ("RETURN_", "RAISE_", "JUMP_FORWARD")
 _BRANCHES = ("POP_JUMP_", "JUMP_BACKWARD", "NOT_TAKEN")
 _ATTRIBUTES = ("LOAD_ATTR", "LOAD_METHOD")
 _VARIABLE_STORES = ("STORE_FAST", "STORE_DEREF")
-_CONSTANT_RETURN = ("LOAD_CONST", "RETURN_VALUE", "RETURN_CONST")
+_VALUE_LOADS = ("LOAD_FAST", "LOAD_DEREF", "LOAD_GLOBAL")
 _PREFIXES = ("PUSH_NULL", "PRECALL", "EXTENDED_ARG")
 
 
@@ -62,7 +62,7 @@ def _uses(code: CodeType, timed_lines: Container[tuple[CodeType, int]], is_task:
         end = statement[-1].opname
         is_followed = end.startswith(_VARIABLE_STORES) or (end == "RETURN_VALUE" and not is_task)
         is_logged = any(step.opname in ("LOAD_GLOBAL", *_ATTRIBUTES) and step.argval in LOGGERS for step in statement)
-        is_constant = all(step.opname in _CONSTANT_RETURN for step in statement)
+        is_constant = not any(step.opname.startswith(_VALUE_LOADS) for step in statement)
         for line, steps in () if is_followed or is_logged or is_constant else groupby(statement, line_of):
             if (code, line) in timed_lines and all(step.opname != "COMPARE_OP" for step in steps):
                 yield line
