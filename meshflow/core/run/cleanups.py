@@ -48,7 +48,8 @@ class Cleanups:
             return all(states[each].is_final for each in (task, *graph.instances(task)))
 
         def earlier(task: int) -> list[int]:
-            others = [each for each in graph.calls.of_task[task].tasks if each not in self._called]
+            call = graph.calls.of_task[task]
+            others = [] if call.is_cleanup else [each for each in call.tasks if not graph.calls.specs[each].always]
             return [*(parent for parent, _ in graph.parents(task)), *others]
 
         due = self.own if self.are_due(open_count) else {}
