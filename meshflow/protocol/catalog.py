@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
 from meshflow.ids import NodeId, RunId, short_digest
+from meshflow.protocol.fields import read_placeholder
 from meshflow.protocol.limits import Limit, limit_of
 from meshflow.protocol.permits import LEDGER, BlockedTask, CommandReport, Ledger
 from meshflow.protocol.records import RunRecord, Schedule, State
@@ -225,7 +226,7 @@ def _of_nodes(parent: str, kind: type[T]) -> Kind[T]:
     """A kind for `core/limits/node_entries.py`."""
     return Kind(
         RunId(parent),
-        lambda record: msgspec.json.decode(record.reason, type=kind),
+        lambda record: msgspec.json.decode(record.reason, type=kind, dec_hook=read_placeholder),
         lambda value: {"reason": msgspec.json.encode(value).decode()},
         is_named=False,
     )

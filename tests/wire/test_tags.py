@@ -13,8 +13,10 @@ import pytest
 
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol import blob_messages, graph, key_messages, member, messages, records, requests, wire
+from meshflow.protocol.catalog import BLOCKED_TASKS
 from meshflow.protocol.graph import DagDefinition, DagSpec, Edge, TaskSpec, WorkflowSpec
 from meshflow.protocol.job_encoding import FlatJob
+from meshflow.protocol.permits import BlockedTask, Resource, Use
 from meshflow.protocol.records import (
     Batch,
     Claimed,
@@ -65,7 +67,7 @@ FROZEN = """
     190 TaskCalled, 191 StartCall, 192 CallStarted, 193 ReadEnds, 194 ReadValues, 195 CancelCall, 196 CallFailure,
     197 CallEnd, 198 CallEnds, 199 CalledAs,
     230 SuspendRequest, 231 Suspension,
-    240 CallFacts, 241 PastCall, 242 ReadPastCalls, 243 EndCalls, 244 WarnOfReplay, 245 Project,
+    240 CallFacts, 241 PastCall, 242 ReadPastCalls, 243 EndCalls, 244 WarnOfReplay, 245 Project, 246 AwaitCleanups,
     210 EarlierTask, 211 EarlierCall, 212 EarlierCalls
 """
 """A row may be added, and none changed: a number that was given away once is in somebody's log."""
