@@ -22,6 +22,7 @@ UNDONE = (
     "it must run, but its caller's clean-up may have undone the kept calls before it; retry this run to repeat all "
     "calls of that caller"
 )
+_UNDONE_AFTER_EDIT = f"{UNDONE}, and of each other such caller of this edited task"
 
 
 class _CallKey(Struct):
@@ -78,7 +79,8 @@ class Offer:
     def refusal(self) -> AttemptEnd | None:
         """The end of a task that must not run again. It aborts the run, because a caller could catch a failure."""
         if self._earlier is not None and self._earlier.undone_by:
-            return AttemptEnd(State.ABORTED, Outcome(Cause.DECLINED, UNDONE), b"", None)
+            why = UNDONE if self._earlier.code in ("", self._key.code) else _UNDONE_AFTER_EDIT
+            return AttemptEnd(State.ABORTED, Outcome(Cause.DECLINED, why), b"", None)
         if self._earlier is None or not (self._earlier.is_unrepeatable and self._attempt.options.at_most_once):
             return None
         why = f"it has at_most_once, may have run before the retry, and has no result that holds; {REPEAT_ADVICE}"
