@@ -42,7 +42,7 @@ class CalledAs(Struct, tag=199):
     """Its local name. The inputs of the job, and `InstanceJob.mapped`, have local names too."""
     path: str
     code: str
-    """Its fingerprint, without the lists of a map."""
+    """Its fingerprint, without the lists of a map. Empty: no earlier result holds, also on a node of version 0.4.0."""
     offer: str = ""
     """In a retry: the `offer_key` under which the run may have an earlier result."""
     depth: int = 0

@@ -151,6 +151,8 @@ class Topic(Enum):
     SKIPPED_CALL = "skipped_call"
     FAILED_CLEANUP = "failed_cleanup"
     EARLY_CLEANUP = "early_cleanup"
+    OVERLAPPING_CLEANUP = "overlapping_cleanup"
+    KILLED_CLEANUP = "killed_cleanup"
     OWN_CLEANUP = "own_cleanup"
     REPEATED = "repeated"
     OVERRIDDEN = "overridden"

@@ -97,13 +97,17 @@ class EndCalls(Struct, tag=243):
     summary: str
 
 
+class AwaitCleanups(Struct, tag=246):
+    """The answer is empty, and comes when the processes of the caller's cancelled calls are gone."""
+
+
 class WarnOfReplay(Struct, tag=244):
     """Adds a warning to the run at once, because the attempt may wait for days, or be lost. The answer is empty."""
 
     note: Note
 
 
-CallRequest = StartCall | ReadEnds | ReadValues | CancelCall | ReadPastCalls | EndCalls | WarnOfReplay
+CallRequest = StartCall | ReadEnds | ReadValues | CancelCall | ReadPastCalls | EndCalls | WarnOfReplay | AwaitCleanups
 
 
 class CallFailure(Struct, tag=196):

@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 from meshflow.errors import UsageError
+from meshflow.protocol.outcomes import Topic
 from meshflow.protocol.records import State
 from tests.restarts.programs import HEADER, LEAVES, open_tasks
 
@@ -319,3 +320,40 @@ def test_the_cleanup_of_a_called_workflow_waits_for_its_running_task_in_a_stoppi
     story.run.stop()
     (story.ledger.folder / "stopped").touch()
     assert (story.finish(), story.effects) == (State.STOPPED, "expose done warm")
+
+
+HANGING = """
+import time
+
+@task
+def hang(folder, *, context):
+    write(folder, context, "hang")
+    time.sleep(1e6)
+
+@workflow
+def measure(folder):
+    try: return {work}
+    finally: {cleanup}
+"""
+
+
+@pytest.mark.parametrize("block", ["{}", "try: {}\n    finally: act(folder, 'off').result()"])
+def test_a_cancelled_run_reports_the_running_cleanup_of_a_called_workflow(story, block):
+    Path("library.py").write_text(HEADER + LEAVES + HANGING.format(work="act(folder, 'open')", cleanup="hang(folder)"))
+    body = block.format("library.measure(folder).result()")
+    story.start("import library" + ORDER.format(retries=0, inner="pass", body=body))
+    story.mesh.work_until(lambda: story.effects == "open hang")
+    story.run.cancel()
+    story.finish()
+    assert [(note.topic, note.detail) for note in story.run.view().outcome.notes] == [
+        (Topic.UNFINISHED_CLEANUP, "'hang'")
+    ]
+
+
+def test_the_cleanup_of_a_cancelled_workflow_may_overlap_its_running_task(story):
+    Path("library.py").write_text(HEADER + LEAVES + HANGING.format(work="hang(folder)", cleanup="act(folder, 'close')"))
+    body = "call = library.measure(folder); wait_for('go').result(); call.cancel(); act(folder, 'off').result()"
+    story.start("import library" + ORDER.format(retries=0, inner="pass", body=body))
+    story.mesh.work_until(lambda: story.effects == "hang")
+    assert story.finish(go=1) is State.COMPLETED
+    assert "may have begun before these cancelled tasks had ended: 'hang'" in story.warnings

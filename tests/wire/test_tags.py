@@ -225,3 +225,12 @@ def test_native_values_of_the_first_version_are_understood() -> None:
     }
     kept = "88a16ec0a162c3a169ffa166cb3fe0000000000000a173a2c3a4a179c40100a16c91d7010000018f4cbb3823a170d60280054e2e"
     assert wire.decode_value(bytes.fromhex(kept)) == value | {"p": Pickled(b"\x80\x05N.")}
+
+
+def test_blocked_tasks_are_read_from_the_catalog_after_one_was_encoded() -> None:
+    """msgspec keeps the types with which it has first seen a class."""
+    use = Use("task", Resource("the limit 'a'"), 1, 1)
+    blocked = BlockedTask(RunId("run/main:1"), 0, 0, (use,), ((use,),))
+    wire.encode(blocked)
+    created = BLOCKED_TASKS.put(RunId("id"), "node", (blocked,), 0.0)
+    assert [entry.value for entry in BLOCKED_TASKS.read(created.record)] == [(blocked,)]

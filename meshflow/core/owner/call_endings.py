@@ -13,6 +13,7 @@ import math
 
 from meshflow.core.owner.attempts import Attempts
 from meshflow.core.owner.scheduler import DagScheduler
+from meshflow.core.run.retry_progress import Progress
 from meshflow.core.run.task_calls import Call, Caller
 from meshflow.protocol.effects import Send
 from meshflow.protocol.messages import Cancel
@@ -99,7 +100,7 @@ class CallEndings:
         self.end_at_once(task, _REPLAYED)
 
     def _warn_of_skipped_cleanup(self, task: int) -> None:
-        if task in self._fold.calls.with_handlers and not self._fold.calls.has_only_replayed(task):
+        if task in self._fold.calls.with_handlers and self._fold.calls.progress_at_root(task) > Progress.REPLAYED:
             self._attempts.warn(Topic.UNFINISHED_CLEANUP, task)
 
     def cancel(self, call: Call, why: str) -> None:
@@ -108,7 +109,8 @@ class CallEndings:
         outcome = Outcome(Cause.ABANDONED, why)
         tasks = [each for own in call.tasks for each in (own, *fold.instances(own))]
         has_begun = any(fold.attempts[task] for task in tasks if not fold.tasks.shapes[task].always)
-        has_cleanup = has_begun and any(fold.tasks.shapes[task].always for task in call.tasks)
+        cleanups = [task for task in call.tasks if fold.tasks.shapes[task].always and not fold.is_halted(task)]
+        has_cleanup = has_begun and bool(cleanups)
         for task in reversed(tasks):
             if has_begun and fold.tasks.shapes[task].always and not fold.is_halted(task):
                 continue  # The `finally` of a called workflow.
@@ -116,7 +118,7 @@ class CallEndings:
                 self.end_caller(task, outcome)
                 continue
             if has_cleanup and task in self._scheduler.active and not fold.tasks.shapes[task].wait_name:
-                self._attempts.warn(Topic.EARLY_CLEANUP, task)
+                self._attempts.warn(Topic.OVERLAPPING_CLEANUP, task)
             self.end_at_once(task, outcome)
 
     def end_at_once(self, task: int, outcome: Outcome) -> None:

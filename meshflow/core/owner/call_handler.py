@@ -38,6 +38,7 @@ from meshflow.protocol.structs import replace
 from meshflow.protocol.task_calls import (
     AWAIT_CALLS,
     INSTRUMENTS,
+    AwaitCleanups,
     CallEnd,
     CallEnds,
     CallRequest,
@@ -73,7 +74,7 @@ class CallHandler:
         self.waiters = attempts.waiting_callers
         """The callers that wait for the end of a call."""
         self._postponed: dict[int, dict[str, _Postponed]] = {}
-        """By caller and key, the calls that wait for its cancelled ones (`dying_attempts.py`)."""
+        """By caller and key, the requests that wait for its cancelled calls (`dying_attempts.py`)."""
         self._diverged: dict[int, int] = {}
         """For each caller, the last restart after which it has made a call that no earlier attempt had made."""
         self._scheduler, self._attempts, self._fold = scheduler, attempts, scheduler.fold
@@ -86,7 +87,7 @@ class CallHandler:
         """Process a signal of the current attempt of a task."""
         try:
             request = _request_in(signal)
-            if isinstance(request, StartCall) and self._attempts.dying.delays(task):
+            if isinstance(request, StartCall | AwaitCleanups) and self._attempts.dying.delays(task):
                 self._postponed.setdefault(task, {})[signal.key] = _Postponed(sender, signal, self._fold.attempts[task])
                 return
             may_hold = self._fold.tasks.shapes[task].needs or task in self._fold.needs.own
@@ -159,6 +160,8 @@ class CallHandler:
                     raise RequestFailed("the task may start again, so it must not clean up")
             case WarnOfReplay(note=note):
                 self._scheduler.record(as_noted(note))
+            case AwaitCleanups():
+                pass
             case _:
                 assert_never(request)
         return CallEnds(())

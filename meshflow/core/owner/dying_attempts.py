@@ -1,7 +1,7 @@
 """The cancelled attempts of called tasks whose processes may still run their own `finally`.
 
-Their ends are in the log at once. But the next call of their caller waits until the processes are gone, so that a
-shutter is not closed while its exposure goes on. This is not logged: a new owner only warns.
+Their ends are in the log at once. But the next call and the end of their caller wait until the processes are gone, so
+that a shutter is not closed while its exposure goes on. This is not logged: a new owner only warns.
 """
 
 import math

@@ -83,7 +83,7 @@ class Liveness:
         stale = tuple([attempt for attempt in unknown if not self._takeover.adopt(attempt, node, now)])
         for task in [each.task for each in stale if each.epoch < epoch and each not in self._attempts.cancelled]:
             if self._fold.calls.is_cancelled_before_cleanup(task):  # See `dying_attempts.py`.
-                self._attempts.warn(Topic.EARLY_CLEANUP, task)
+                self._attempts.warn(Topic.OVERLAPPING_CLEANUP, task)
         if stale and (self._log.is_idle or any(attempt not in self._attempts.cancelled for attempt in stale)):
             self._attempts.cancel(stale, node)
         return effects

@@ -31,8 +31,9 @@ from meshflow.ids import NodeId
 from meshflow.protocol.effects import Effect, Emit
 from meshflow.protocol.events import ResultDiscarded
 from meshflow.protocol.messages import Completed, Finished, Output, Reports, Returned
+from meshflow.protocol.noted_adapter import as_noted
 from meshflow.protocol.outcome_adapter import read_outcome, with_outcome
-from meshflow.protocol.outcomes import Cause, Outcome
+from meshflow.protocol.outcomes import Cause, Outcome, Topic
 from meshflow.protocol.records import State, Stop, StopAsked, TaskEnded, Value
 from meshflow.protocol.structs import replace
 
@@ -85,6 +86,7 @@ class ReportHandler:
         if not self._active.is_current(attempt, sender):
             self._blobs.discard(task, report.value)
             self._attempts.dying.remove(attempt)
+            self._keep_cleanup_notes(report)
             return [Emit(ResultDiscarded(*attempt, sender))]
         if report.facts is not None and report.facts.cause is Cause.SUSPENDED:
             return self._suspended(sender, report)
@@ -130,6 +132,12 @@ class ReportHandler:
         if end.state is State.FAILED:
             return self._failed(sender, report, end, now)
         return self._attempts.end(end)
+
+    def _keep_cleanup_notes(self, report: Finished) -> None:
+        """The end of a cancelled call is in the log before its task has cleaned up."""
+        for note in report.facts.notes if report.facts and not self._fold.is_done else ():
+            if note.topic in (Topic.FAILED_CLEANUP, Topic.KILLED_CLEANUP):
+                self._scheduler.record(as_noted(note))
 
     def _suspended(self, sender: NodeId, report: Finished) -> list[Effect]:
         task = report.attempt.task

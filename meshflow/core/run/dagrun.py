@@ -514,6 +514,8 @@ class DagRun(TaskGraph):
         self.done_count += 1
         if self._called:
             self.calls.note_end(entry, self.mapped_of(task))
+            if self.calls.is_unfinished_cleanup(entry, self.attempts):
+                self._notes = merged(self._notes, [Note(Topic.UNFINISHED_CLEANUP, repr(self.tasks.names[task]))])
         if entry.limit is not None:
             self._limits[task] = dict.fromkeys(entry.limit)
         if entry.value.holder:
@@ -861,8 +863,6 @@ class DagRun(TaskGraph):
         ended = []
         for task in tasks:
             if not self.states[task].is_final and task not in self.started_on and self.is_halted(task):
-                if self.calls.is_due_cleanup(task, self.attempts):
-                    self._notes = merged(self._notes, [Note(Topic.UNFINISHED_CLEANUP, repr(self.tasks.names[task]))])
                 end = replace(unstarted, task=task)
                 self._become_final(end)
                 ended.append(end)

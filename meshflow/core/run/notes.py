@@ -89,6 +89,13 @@ WORDINGS = {
         "a clean-up has not waited for calls of its block: ",
         "read their .result() in the `try` or `with` block, or if they do not need it, start them outside",
     ),
+    Topic.OVERLAPPING_CLEANUP: Wording(
+        "a clean-up may have begun before these cancelled tasks had ended: ", "check the order of their side effects"
+    ),
+    Topic.KILLED_CLEANUP: Wording(
+        "called tasks were killed, because they have not ended in time after a cancellation or timeout: ",
+        "if they clean up, finish that by hand, and raise the setting node.cleanup_s",
+    ),
     Topic.OWN_CLEANUP: Wording(
         "a task may have cleaned up in its own code, at ",
         "retries and restarts keep its finished calls, so if this undoes one of them, move it into a called task",

@@ -21,6 +21,7 @@ from typing import assert_never
 from meshflow.core.run.call_paths import call_path
 from meshflow.core.run.caught_failures import CallSummary, Undoing, caught_failures, has_undone, undoing_of
 from meshflow.core.run.needs import RunNeeds, with_lender
+from meshflow.core.run.retry_progress import Progress, RetryProgress
 from meshflow.protocol import wire
 from meshflow.protocol.call_facts import CallFacts, ResourceHold
 from meshflow.protocol.graph import DagSpec, Edge, TaskSpec
@@ -216,16 +217,9 @@ class TaskCalls:
         """For each ended called task with dependencies: the time of its end, its record, and its temporary outputs."""
         self.revision = 0
         """Grows when an orphaned call is found or void, and when a caller ends or comes back."""
-        self.renewed: dict[int, None] = {}
-        """The roots below which a task has made a result, instead of keeping one from before a retry."""
         self.refused: dict[int, None] = {}
         """The callers above a task that has refused to run again, while `is_replaying` was true."""
-        self._with_kept_calls: dict[int, None] = {}
-        """The roots below which a task has kept its result from before a retry."""
-        self._acting: dict[int, None] = {}
-        """The callers below which a task other than a clean-up has made a new result."""
-        self._attempted: dict[int, None] = {}
-        """The roots below which the code of a task may have run without a result."""
+        self._progress = RetryProgress()
         self._replayed: dict[int, None] = {}
         """The kept waits and their callers, which run only to pass an earlier answer on."""
 
@@ -293,10 +287,12 @@ class TaskCalls:
         """Whether any task of the run belongs to a call with this property."""
         return task in self.of_task and self.of_task[task].survives_cancel
 
-    def is_due_cleanup(self, task: int, attempts: Sequence[int]) -> bool:
-        """Whether any task of the run is in the `finally` of a called workflow that has begun."""
-        is_cleanup = task in self.specs and self.specs[task].always
-        return is_cleanup and any(attempts[each] for each in self.of_task[task].tasks if not self.specs[each].always)
+    def is_unfinished_cleanup(self, end: TaskEnded, attempts: Sequence[int]) -> bool:
+        """Whether this end of any task cuts off the `finally` of a called workflow that has begun."""
+        is_cut_off = end.state is State.CANCELLED or (end.state is State.STOPPED and not end.attempt)
+        if not is_cut_off or end.task not in self.specs or not self.specs[end.task].always:
+            return False
+        return any(attempts[each] for each in self.of_task[end.task].tasks if not self.specs[each].always)
 
     def follows_failure(self, task: int) -> bool:
         """Whether any task of the run is in the `finally` of a called workflow that has failed or was cancelled."""
@@ -412,18 +408,7 @@ class TaskCalls:
         self.cleanups.pop(end.task, None)
         if end.dependencies:
             self.records[end.task] = end.ended_at, end.dependencies, end.temporary.names if end.temporary else ()
-        if self._is_new_result(end, self.specs[mapped], call):
-            self.renewed[call.root] = None
-            self._note_action(end.task)
-        elif end.facts is not None and end.facts.cause is Cause.REUSED:
-            self._with_kept_calls[call.root] = None
-        is_refusal = end.state is State.ABORTED and read_outcome(end).cause is Cause.DECLINED
-        if not is_refusal and self._may_have_acted(end, self.specs[mapped]):
-            self._attempted[call.root] = None
-        if is_refusal and self.is_replaying(end.task):
-            callers = {outer.caller: None for outer in self.calls_above(end.task)}
-            self.refused |= callers
-            self.changed |= callers
+        self._note_progress(end, self.specs[mapped], call)
         if mapped == call.result:
             self.values[end.task] = end.value
         if self.specs[mapped].always and end.attempt:
@@ -440,26 +425,32 @@ class TaskCalls:
             self._count_end(call, end.ended_at)
             self._unwind(call.caller, end.ended_at)
 
-    def has_only_replayed(self, task: int) -> bool:
-        """Whether all ended calls below the root of any task have kept their results from before a retry."""
-        root = self.root_of(task)
-        return root not in self.renewed and root not in self._attempted
+    def _note_progress(self, end: TaskEnded, spec: TaskSpec, call: Call) -> None:
+        callers = (outer.caller for outer in self.calls_above(end.task))
+        if end.facts is not None and end.facts.cause is Cause.REUSED:
+            self._progress.note_kept_call(call.root)
+        if end.state is State.ABORTED and read_outcome(end).cause is Cause.DECLINED:
+            refused = dict.fromkeys(callers if self.is_replaying(end.task) else ())
+            self.refused |= refused
+            self.changed |= refused
+        elif self._is_new_result(end, spec, call):
+            is_passive = end.task in self.callers or (end.task in self.specs and bool(spec.wait_name))
+            self._progress.advance(callers, Progress.RENEWED if is_passive else Progress.ACTED)
+        elif self._may_have_acted(end, spec):
+            self._progress.advance(callers, Progress.ATTEMPTED)
+
+    def progress_at_root(self, task: int) -> Progress:
+        """That of the root of any task."""
+        return self._progress.of(self.root_of(task))
 
     def is_replaying(self, task: int) -> bool:
-        """Whether a clean-up below that root could undo calls from before the retry, or would undo nothing."""
-        return self.root_of(task) in self._with_kept_calls or self.has_only_replayed(task)
-
-    def _note_action(self, task: int) -> None:
-        """A caller or a wait only passes results on."""
-        is_passive = task in self.callers or (task in self.specs and self.specs[task].wait_name)
-        for call in () if is_passive else self.calls_above(task):
-            if call.caller in self._acting:
-                return
-            self._acting[call.caller] = None
+        """See `RetryProgress.is_replaying`, for the root of any task."""
+        return self._progress.is_replaying(self.root_of(task))
 
     def must_clean_up_again(self, task: int) -> bool:
         """Whether a called task cleans up for a caller that has not only replayed its calls."""
-        return any(call.outlasts_ending and call.caller in self._acting for call in self.calls_above(task))
+        cleanups = (call for call in self.calls_above(task) if call.outlasts_ending)
+        return any(self._progress.of(call.caller) is Progress.ACTED for call in cleanups)
 
     def _may_have_acted(self, end: TaskEnded, spec: TaskSpec) -> bool:
         if end.state is State.COMPLETED or not end.attempt or spec.wait_name or end.task in self.callers:

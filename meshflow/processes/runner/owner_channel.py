@@ -24,9 +24,11 @@ from meshflow.protocol.requests import GetBlob
 from meshflow.protocol.suspension import SUSPEND, Suspension
 from meshflow.protocol.task_calls import (
     CALL,
+    AwaitCleanups,
     CallEnds,
     CallRequest,
     CallStarted,
+    CancelCall,
     EndCalls,
     ReadPastCalls,
     StartCall,
@@ -78,6 +80,7 @@ class OwnerChannel:
         """The first one."""
         self.is_over = threading.Event()
         """Set when the function of the task has ended."""
+        self._has_cancelled = False
         self._is_watching = False
         self._client = client
         self._is_ending = False
@@ -114,6 +117,16 @@ class OwnerChannel:
         if answer.is_ending:
             self._is_ending = True
         return answer
+
+    def cancel(self, request: CancelCall) -> None:
+        """End a call early."""
+        self._has_cancelled = True
+        self.ask(CallEnds, request)
+
+    def await_cancelled(self) -> None:
+        """Wait until the tasks of these calls have cleaned up. An owner of version 0.4.0 raises RequestFailed."""
+        if self._has_cancelled:
+            self.ask(CallEnds, AwaitCleanups())
 
     def start(self, task: str, request: StartCall, data: RunData) -> str:
         """Start a call of the task with this local name. Returns its name in the run."""

@@ -72,7 +72,7 @@ from meshflow.protocol.jobs import (
     TaskJob,
 )
 from meshflow.protocol.needs import NO_NEEDS
-from meshflow.protocol.outcomes import PLAIN, Cause, Outcome
+from meshflow.protocol.outcomes import PLAIN, Cause, Note, Outcome, Topic
 from meshflow.protocol.records import State
 from meshflow.protocol.structs import replace
 from meshflow.sources import importer
@@ -494,6 +494,8 @@ class TaskRunner:
             outcome = replace(outcome, task=failed_call(exc))
         if host is not None and host.options and host.options.retries and not is_retryable(host.retry_on, exc):
             outcome = outcome.as_permanent()
+        if termination.has_led_to(exc):
+            outcome = outcome.with_notes([Note(Topic.FAILED_CLEANUP, outcome.summary)])
         process_tree.await_sigterm_after(foreign_text(exc))
         error = pickle_for_caller(exc) if is_called else pickle_for_log(exc)
         return AttemptEnd(State.FAILED, outcome, b"", None, dependencies=record, error=error)

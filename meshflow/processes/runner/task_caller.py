@@ -366,14 +366,14 @@ class TaskCaller:
     def cancel(self, key: str) -> None:
         """End a call early. Its failure, and the failures that follow from it, count as read."""
         if key not in self._ends.by_key:
-            self._owner.ask(CallEnds, CancelCall(key))
+            self._owner.cancel(CancelCall(key))
         self._mark_read(key)
 
     def _cancel_open_calls(self) -> None:
         """Invariant 3. Later calls go first, because they may wait for what the earlier ones hold."""
         keys = [key for key in [*self._unread] if key not in self._ends.by_key and key not in self._cleanups]
         for key in reversed(keys):
-            self._owner.ask(CallEnds, CancelCall(key))
+            self._owner.cancel(CancelCall(key))
         for key in keys:
             self._mark_read(key)
 
@@ -390,7 +390,7 @@ class TaskCaller:
     def _cancel_await(self, key: str) -> None:
         past = None if self._replay is None else self._replay.calls.get(key)
         if past is None or not past.cancelled_turn or not past.ended_turn:
-            self._owner.ask(CallEnds, CancelCall(key, is_dropped=True, at=self._now()))
+            self._owner.cancel(CancelCall(key, is_dropped=True, at=self._now()))
         if self._replay is not None:
             self._replay.cancelled.add(key)
         self._mark_read(key)
@@ -559,6 +559,7 @@ class TaskCaller:
                 end = self._ends.first([key])
                 if end.failure is not None and not has_completed:
                     self._owner.warn(Note(Topic.FAILED_CLEANUP, repr(end.name), end.name))
+            self._owner.await_cancelled()
 
     def conclude(self, ended: AttemptEnd) -> AttemptEnd:
         """The end of the attempt, as the owner must learn it."""

@@ -41,6 +41,16 @@ def _run_pending(*_: object) -> None:
         _pending.pop()()
 
 
+def has_led_to(error: BaseException) -> bool:
+    """Whether this error was raised during the clean-up after SIGTERM."""
+    seen: list[BaseException] = []
+    earlier = error.__context__
+    while earlier is not None and not any(earlier is each for each in seen):
+        seen.append(earlier)
+        earlier = earlier.__context__
+    return isinstance(error, Exception) and any(isinstance(each, Terminated) for each in seen)
+
+
 def exit_terminated() -> NoReturn:
     """Wait until all child processes have ended, which got the signal at the same time. Then end this process so that
     the exit status shows the reason."""

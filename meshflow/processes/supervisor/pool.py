@@ -27,6 +27,7 @@ from meshflow.processes.supervisor.fork_servers import ChildServer, ForkServers
 from meshflow.processes.supervisor.launcher import Launcher, ProcessExit, ServerLink
 from meshflow.processes.supervisor.task_process import TaskProcess, TaskProcessEvents
 from meshflow.protocol.needs import NO_NEEDS, Needs, Unit
+from meshflow.protocol.outcomes import Topic
 from meshflow.protocol.profile import NO_PROFILE, Profile
 from meshflow.protocol.structs import Struct
 from meshflow.system import host_resources, out_of_memory
@@ -293,6 +294,7 @@ class Pool:
         if process.caller_grace.extend(self._loop.time()):
             process.timers.append(self._loop.call_later(grace_s, self._end_grace, process, grace_s))
         else:
+            process.cleanup_problem = process.cleanup_problem or Topic.KILLED_CLEANUP
             self._kill_later(process, 0.0)
 
     def kill(self, process: TaskProcess) -> None:

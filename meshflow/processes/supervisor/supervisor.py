@@ -51,7 +51,7 @@ from meshflow.protocol.dependencies import UNKNOWN
 from meshflow.protocol.jobs import BatchJob, ChainJob, GroupJob, InstanceJob, Job, SingleJob, TaskJob
 from meshflow.protocol.messages import Completed, Finished, Output, Returned
 from meshflow.protocol.outcome_adapter import with_outcome
-from meshflow.protocol.outcomes import Cause, ErrorInfo, ErrorKind, Outcome, timed_out
+from meshflow.protocol.outcomes import Cause, ErrorInfo, ErrorKind, Note, Outcome, Topic, timed_out
 from meshflow.protocol.records import State, Usage, Value
 from meshflow.protocol.requests import (
     Answer,
@@ -474,7 +474,7 @@ class Supervisor:
                 self._allocator.requeue(self._singles(each, each.ended_count + 1))
                 is_foreign = end.code == -SIGTERM or end.is_server_lost
                 report = self._events.terminated if is_foreign and not process.kill_outcome else self._events.finished
-                self._finish(each, process.kill_outcome or _exit_outcome(end), report, process.oom_bytes)
+                self._finish(each, _kill_outcome(process, each) or _exit_outcome(end), report, process.oom_bytes)
                 continue
             if each.timeout is not None:
                 each.timeout.cancel()
@@ -601,6 +601,8 @@ class Supervisor:
         if process.kill_outcome:
             # The process was told to end, but its task has continued to its end. The job finishes when the process is
             # dead.
+            if ended.outcome and any(note.topic is Topic.FAILED_CLEANUP for note in ended.outcome.notes):
+                process.cleanup_problem = Topic.FAILED_CLEANUP
             self._pool.kill(process)
             return
         if head.is_calling:
@@ -723,6 +725,18 @@ class Supervisor:
         if oom_bytes:
             failed = replace(failed, usage=Usage(0.0, oom_bytes))
         (report or self._events.finished)(with_outcome(failed, outcome))
+
+
+def _kill_outcome(process: TaskProcess, assignment: Assignment) -> Outcome | None:
+    """The run of a called task may still complete, so it must hear of a problem in the clean-up. The owner judges the
+    clean-up of callers."""
+    job = assignment.job
+    outcome = process.kill_outcome
+    if outcome is None or outcome is _NODE_STOPPED or process.cleanup_problem is None:
+        return outcome
+    if not isinstance(job, SingleJob) or job.called is None or assignment.is_calling:
+        return outcome
+    return outcome.with_notes([Note(process.cleanup_problem, repr(job.name), job.name.partition("[")[0])])
 
 
 def _exit_outcome(end: ProcessExit) -> Outcome:

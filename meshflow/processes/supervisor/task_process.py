@@ -42,7 +42,7 @@ from meshflow.processes.supervisor.capture import Capture
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.jobs import ChainJob, DagJob, GroupJob
 from meshflow.protocol.needs import Unit
-from meshflow.protocol.outcomes import Outcome
+from meshflow.protocol.outcomes import Outcome, Topic
 from meshflow.protocol.requests import WriteOutput
 from meshflow.system.memory_file import MemoryFile
 from meshflow.system.packet_queue import JobQueue
@@ -149,6 +149,8 @@ class TaskProcess:
         """The time at which the process ends, if it gets no task before."""
         self.kill_outcome: Outcome | None = None
         """The reason why the process must end, if the node has decided this."""
+        self.cleanup_problem: Topic | None = None
+        """What has gone wrong after SIGTERM."""
         self.has_protocol_error = False
         """Whether the reason is that the process has sent invalid data."""
         self.is_ending = False

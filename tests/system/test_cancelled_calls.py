@@ -1,0 +1,89 @@
+"""A cancelled call cleans up in its own process, and its run hears if that goes wrong."""
+
+import threading
+from pathlib import Path
+
+import pytest
+
+from meshflow import sleep, task, wait_for, workflow
+from meshflow.protocol.outcomes import Topic
+from meshflow.protocol.records import State
+from tests.system.real_mesh import eventually, finish, local_mesh
+
+pytestmark = pytest.mark.system
+
+
+@task
+def expose(folder, cleanup):
+    try:
+        Path(folder, "open").touch()
+        threading.Event().wait()
+    finally:
+        if cleanup == "fails":
+            raise OSError("the shutter is stuck")
+        threading.Event().wait(None if cleanup == "hangs" else 0.2)
+        Path(folder, "open").unlink()
+
+
+@task
+def cancels(folder, cleanup):
+    call = expose(folder, cleanup)
+    wait_for("cancel").result()
+    call.cancel()
+
+
+@task
+def times_out(folder, cleanup):
+    with pytest.raises(TimeoutError):
+        expose.options(timeout=2)(folder, cleanup).result()
+
+
+@task
+def is_open(folder):
+    return Path(folder, "open").exists()
+
+
+@pytest.fixture(scope="module")
+def client():
+    with local_mesh(2) as client:
+        yield client
+
+
+@pytest.mark.parametrize(
+    ("caller", "cleanup", "topics"),
+    [
+        (cancels, "works", []),
+        (cancels, "fails", [Topic.FAILED_CLEANUP]),
+        (cancels, "hangs", [Topic.KILLED_CLEANUP]),
+        (times_out, "fails", [Topic.FAILED_CLEANUP]),
+    ],
+)
+def test_the_caller_ends_after_the_cleanup_and_the_run_reports_its_problem(client, tmp_path, caller, cleanup, topics):
+    folder = str(tmp_path)
+    run = client.submit(workflow(name="main")(lambda: is_open(folder, after=caller(folder, cleanup))))
+    if caller is cancels:
+        eventually((tmp_path / "open").exists, "the exposure")
+        run.send("cancel", True)
+    assert finish(run) is State.COMPLETED, run.reason
+    assert run.result() == bool(topics)
+    assert [(note.topic, note.detail) for note in run.view().outcome.notes] == [(each, "'expose'") for each in topics]
+
+
+def test_a_sleep_does_not_queue_behind_the_map_of_its_caller(client, tmp_path):
+    @task
+    def row(number):
+        (tmp_path / str(number)).touch()
+        threading.Event().wait(0.1)
+
+    @task
+    def gives_up():
+        rows = row.map(range(200))
+        wait_for("cancel").result()
+        sleep(0).result()
+        rows.cancel()
+
+    run = client.submit(workflow(name="main")(lambda: gives_up()))
+    eventually(lambda: any(tmp_path.iterdir()), "the first row")
+    run.send("cancel", True)
+    assert finish(run) is State.COMPLETED, run.reason
+    assert len([*tmp_path.iterdir()]) < 200
