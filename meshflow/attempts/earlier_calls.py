@@ -20,9 +20,8 @@ from meshflow.system.memory_file import MemoryFile
 REPEAT_ADVICE = "to run it again, retry with --rerun-at-most-once (in Python rerun_at_most_once=True)"
 UNDONE = (
     "it must run, but its caller's clean-up may have undone the kept calls before it; retry this run to repeat all "
-    "calls of that caller"
+    "calls of that caller (for all callers with its name at once, add --again and that name)"
 )
-_UNDONE_AFTER_EDIT = f"{UNDONE}, and of each other such caller of this edited task"
 
 
 class _CallKey(Struct):
@@ -45,6 +44,7 @@ class Offer:
         self._attempt = attempt
         self._key = _CallKey(called.code, attempt.input_digest)
         self._earlier = wire.decode(EarlierTask, found) if isinstance(found, bytes) else None
+        self._lacks_setup = called.lacks_setup if self._earlier is None else bool(self._earlier.undone_by)
         self.is_requested = self._earlier is not None and self._earlier.is_forced
         """Whether the user wants the task to run again."""
 
@@ -78,9 +78,8 @@ class Offer:
 
     def refusal(self) -> AttemptEnd | None:
         """The end of a task that must not run again. It aborts the run, because a caller could catch a failure."""
-        if self._earlier is not None and self._earlier.undone_by:
-            why = UNDONE if self._earlier.code in ("", self._key.code) else _UNDONE_AFTER_EDIT
-            return AttemptEnd(State.ABORTED, Outcome(Cause.DECLINED, why), b"", None)
+        if self._lacks_setup:
+            return AttemptEnd(State.ABORTED, Outcome(Cause.DECLINED, UNDONE), b"", None)
         if self._earlier is None or not (self._earlier.is_unrepeatable and self._attempt.options.at_most_once):
             return None
         why = f"it has at_most_once, may have run before the retry, and has no result that holds; {REPEAT_ADVICE}"

@@ -25,6 +25,8 @@ class CallFacts(Struct, tag=240):
     """The keys of the failed calls that the caller has seen since then."""
     own_cleanup: str = ""
     """The place at which the caller may clean up in its own code after a block around the call."""
+    lacks_setup: bool = False
+    """As in `EarlierCall`."""
 
 
 class PastCall(Struct, tag=241):

@@ -47,6 +47,8 @@ class CalledAs(Struct, tag=199):
     """In a retry: the `offer_key` under which the run may have an earlier result."""
     depth: int = 0
     """The number of callers above it; 0: unknown."""
+    lacks_setup: bool = False
+    """Whether it is in or below an `EarlierCall` with this property, and must refuse to run if it is new."""
 
 
 class _Job(Struct, kw_only=True, tag_field="kind"):

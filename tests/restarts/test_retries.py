@@ -777,37 +777,3 @@ def test_a_retry_that_has_dropped_a_call_cleans_up_after_a_new_wait(story):
     story.reach("ok")
     story.run.cancel()
     assert (story.finish(), story.effects) == (State.CANCELLED, "charge declined refund")
-
-
-SERIES = """
-@task
-def expose(folder, sample, *, context):
-    write(folder, context, "expose" + Path(folder, sample).read_text())
-    return 1
-
-@task
-def measure(folder, sample):
-    act(folder, "open").result()
-    try:
-        return expose(folder, sample).result()
-    finally:
-        act(folder, "close").result()
-
-@task
-def root(folder, x):
-    return [measure(folder, sample).result() for sample in "abc"]
-"""
-
-
-@pytest.mark.parametrize("is_edited", [True, False])
-def test_one_refusal_covers_all_callers_of_an_edited_task(story, is_edited):
-    for sample in "abc":
-        (story.ledger.folder / sample).write_text(sample.upper())
-    story.start(SERIES)
-    story.finish()
-    effects = story.effects
-    if not is_edited:
-        (story.ledger.folder / "b").write_text("new")
-    assert (story.retry("return 1", f"return {1 + is_edited}"), story.effects) == (State.ABORTED, effects)
-    assert story.retry() is State.COMPLETED
-    assert story.effects == f"{effects} {effects if is_edited else 'open exposenew close'}"

@@ -72,8 +72,6 @@ class CallArchive:
         """Of the failed callers."""
         self._undone_by_callees: dict[int, None] = {}
         """The callers that must start afresh because of these."""
-        self._edited: dict[str, None] = {}
-        """The local names of the edited tasks that have refused to run again alone."""
         self._turn = 0
         self._waits: dict[int, ValueWait] = {}
         self._renewed: dict[str, None] = {}
@@ -112,7 +110,6 @@ class CallArchive:
                 if row.is_last:
                     self._add_result(row)
                     self._note_end(row)
-                    self._note_refusal(row)
                 if row.is_last and (row.state is State.FAILED or row.outcome.cause is Cause.ABANDONED):
                     self._failures[row.task] = row
 
@@ -142,7 +139,8 @@ class CallArchive:
         if may_undo:
             self.cleaning_blocks.pop(caller, None)
         self._latest.setdefault(entry.caller, {})[entry.key] = replace(entry, spec=b"", payloads={}), tasks
-        self._made.setdefault(entry.caller, []).append(MadeCall(may_undo, [self.paths[task] for task in tasks]))
+        made = MadeCall(entry.site, may_undo, [self.paths[task] for task in tasks])
+        self._made.setdefault(entry.caller, []).append(made)
 
     def _add_task(self, task: int, caller: str, defined_as: str) -> None:
         path, view = self.paths[task], self._table.tasks[task]
@@ -186,14 +184,6 @@ class CallArchive:
             self._renewed[split_root(call.caller)[0]] = None
         calls[logged.site] = replace(call, has_ended=True)
 
-    def _note_refusal(self, row: AttemptRow) -> None:
-        task = self.tasks.get(self.paths[row.task])
-        if task is None or not task.undone_by or row.state is not State.ABORTED:
-            return
-        code = self._table.spec_of(row.task).fingerprint.partition(OF_LISTS)[0]
-        if row.outcome.cause is Cause.DECLINED and task.code and task.code != code:
-            self._edited[task.defined_as] = None
-
     def close(self, with_effects: Iterable[int]) -> None:
         """The log is read. The tasks `with_effects` have done more than their results can stand for. So have the
         callers of waits, because an answer also depends on the results before its caller."""
@@ -217,17 +207,6 @@ class CallArchive:
                 self.undone.start_afresh(self.paths[task])
             elif task in self._undone_by_callees:
                 self.undone.start_afresh(self.paths[task], CLEANED_UP_BY_CALLEE)
-        self._spare_further_refusals()
-
-    def _spare_further_refusals(self) -> None:
-        """The other calls of an edited task would refuse too, and each would need a retry of its own."""
-        reached = {self.paths[task] for task in self._logged if self._table.tasks[task].state is State.COMPLETED}
-        outdated = [
-            task for task in self.tasks.values() if task.defined_as in self._edited and task.path not in reached
-        ]
-        for caller in {task.undone_by: None for task in outdated if task.undone_by}:
-            self.undone.start_afresh(caller)
-            self.discard(caller)
 
     def _keep_caught_failures(self, caller: int) -> None:
         """Like a result, a kept failure only holds for the same code and dependencies."""

@@ -47,21 +47,16 @@ class CallOffers:
                 if name in names and root is not None:
                     archive.tasks[task.path] = replace(archive.tasks[task.path], is_forced=True)
                     archive.discard(task.path)
-                    self._start_afresh(task.undone_by or task.path)
+                    archive.undone.repeat(task.path)
                     yield name, root
         for path, root in self._roots.items() if names else ():
             if self._dag.history.name(self._dag.history.place(root)[0]) in names:
-                self._start_afresh(path)
+                archive.undone.repeat(path)
         for caller, calls in archive.calls.items():
             for site, call in calls.items():
                 if call.wait is not None and call.name in names and (root := self._root(caller)) is not None:
                     calls[site] = call.without_answer()
                     yield call.name, root
-
-    def _start_afresh(self, path: str) -> None:
-        """A task must run again. If it has cleaned up, so must its calls."""
-        if self._archive.undone.has_undone(path):
-            self._archive.undone.start_afresh(path)
 
     def _root(self, path: str) -> int | None:
         """The old number of the root; None: the old run has not had this task."""

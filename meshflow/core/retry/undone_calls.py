@@ -3,7 +3,8 @@
 Invariants:
 1. A caller that has cleaned up or held an instrument, and has not completed, starts afresh: no call below it is kept.
    So does one whose failed call may have undone earlier calls (`core/run/caught_failures.py`).
-2. If it has completed, its calls are kept, but those before its last clean-up cannot run again alone.
+2. If it has completed, its calls are kept, but those before its last clean-up cannot run again alone, and no new task
+   can run in or below them.
 """
 
 from collections.abc import Iterable, Iterator
@@ -20,6 +21,7 @@ RELEASED = "another run may have used its caller's instrument"
 class MadeCall(NamedTuple):
     """A call in the log."""
 
+    site: str
     may_undo: bool
     paths: list[str]
     """Those of its tasks."""
@@ -46,6 +48,17 @@ class UndoneCalls:
         self.void(self._children.get(caller, ()), reason)
         self._forget_calls(caller)
 
+    def repeat(self, path: str) -> None:
+        """The user wants a task to run again. If it has cleaned up, so must its calls. What runs again needs the
+        set-up of the callers above it."""
+        if path in self._calls and not self.has_undone(path):
+            return
+        below = dict.fromkeys(self._with_descendants([path]))
+        enclosing = [self._tasks[each].undone_by for each in below if each in self._tasks]
+        outermost = next((caller for caller in enclosing if caller and caller not in below), path)
+        if self.has_undone(outermost):
+            self.start_afresh(outermost)
+
     def void(self, paths: Iterable[str], reason: str = CLEANED_UP) -> None:
         """These tasks and all below them must run again."""
         for path in self._with_descendants(paths):
@@ -57,13 +70,18 @@ class UndoneCalls:
     def _forget_calls(self, caller: str) -> None:
         calls = self._calls.get(caller, {})
         for site, call in calls.items():
-            calls[site] = replace(call, has_ended=False, wait=None, may_undo=False, is_overtaken=False)
+            calls[site] = replace(
+                call, has_ended=False, wait=None, may_undo=False, is_overtaken=False, lacks_setup=False
+            )
 
     def protect(self, caller: str, made: list[MadeCall]) -> None:
         """Invariant 2. The first call needs no earlier one."""
         last = max((index for index, call in enumerate(made) if call.may_undo), default=0)
-        enclosed = made[1:last]
-        paths = [path for call in enclosed if not call.may_undo for path in call.paths if path in self._tasks]
+        enclosed = [call for call in made[1:last] if not call.may_undo]
+        calls = self._calls[caller]
+        for call in enclosed:
+            calls[call.site] = replace(calls[call.site], lacks_setup=True)
+        paths = [path for call in enclosed for path in call.paths if path in self._tasks]
         for path in self._with_descendants(paths):
             if path not in self._calls:
                 self._tasks[path] = replace(self._tasks[path], undone_by=caller)

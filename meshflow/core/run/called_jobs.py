@@ -26,7 +26,8 @@ def called_job(job: SingleJob, graph: TaskGraph) -> SingleJob:
     offer = offer_key(dag_run_name(job.attempt.run), path) if CALLS in graph.spec.reusing else ""
     if offer and not graph.tasks.shapes[task].at_most_once and graph.calls.must_clean_up_again(task):
         code = ""
-    called = CalledAs(translate(job.name, local_names), path, code, offer, graph.calls.depth_of(task))
+    lacks_setup = bool(offer) and _does_work(graph, task) and graph.calls.lacks_setup(task)
+    called = CalledAs(translate(job.name, local_names), path, code, offer, graph.calls.depth_of(task), lacks_setup)
     inputs = [
         replace(each, task=translate(each.task, local_names), slot=each.slot and translate(each.slot, local_names))
         for each in job.inputs
@@ -34,6 +35,13 @@ def called_job(job: SingleJob, graph: TaskGraph) -> SingleJob:
     if isinstance(job, InstanceJob):
         job = replace(job, mapped=local_names[job.mapped])
     return replace(job, inputs=tuple(inputs), directives=replace(job.directives, only=()), called=called)
+
+
+def _does_work(graph: TaskGraph, task: int) -> bool:
+    """False for a task that only splits a map, passes values on, or cleans up."""
+    spec = graph.tasks.shapes[task]
+    is_split = spec.splits is not None and task in graph.calls.specs
+    return not (is_split or spec.is_builtin or spec.always)
 
 
 def resolve_report(report: Finished, calls: TaskCalls) -> Finished:

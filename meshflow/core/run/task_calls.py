@@ -447,6 +447,13 @@ class TaskCalls:
         """See `RetryProgress.is_replaying`, for the root of any task."""
         return self._progress.is_replaying(self.root_of(task))
 
+    def lacks_setup(self, task: int) -> bool:
+        """Whether a called task is in or below a call with this property of `CallFacts`. A clean-up needs none."""
+        for call in self.calls_above(task):
+            if call.facts is not None and (call.facts.lacks_setup or call.facts.may_undo):
+                return call.facts.lacks_setup
+        return False
+
     def must_clean_up_again(self, task: int) -> bool:
         """Whether a called task cleans up for a caller that has not only replayed its calls."""
         cleanups = (call for call in self.calls_above(task) if call.outlasts_ending)

@@ -32,6 +32,10 @@ class EarlierOrder:
         ranks = [rank for rank, call in enumerate(self.calls) if call.turn and call.wait is None]
         return sorted(ranks, key=lambda rank: self.calls[rank].turn)
 
+    def lacks_setup(self, site: str) -> bool:
+        """See `EarlierCall`."""
+        return site in self.ranks and self.calls[self.ranks[site]].lacks_setup
+
     def is_behind(self, has_ended: Callable[[str], bool]) -> bool:
         """Whether the caller has made only earlier calls, and not all that had ended have ended again."""
         sites = (call.site for call in self.calls if call.has_ended)

@@ -63,6 +63,10 @@ class EndedCalls:
             if (rank := self._earlier.rank(name, key, site, is_harmless=is_harmless)) is not None:
                 self.ranks[key], self.order[rank] = rank, key
 
+    def lacks_setup(self, site: str) -> bool:
+        """See `EarlierCall`."""
+        return self._earlier.lacks_setup(site)
+
     @property
     def is_behind_earlier_run(self) -> bool:
         """Whether the task is still replaying its calls from before a retry."""

@@ -273,6 +273,8 @@ class TaskCaller:
         facts = self._describer.facts(call, role, self._now())
         if role.has_handlers and self._with_effects and not call.is_wait and (blocks := self._checkpoint.blocks):
             facts = replace(facts, own_cleanup=self._own_cleanups.place_in_blocks(blocks))
+        if self._ends.lacks_setup(identity.site):
+            facts = replace(facts, lacks_setup=True)
         return self._requests.request(call, identity, fingerprints, facts)
 
     def _find_or_start(

@@ -107,6 +107,8 @@ class TaskProcess:
     """Whether it was told to end because others need its devices."""
     oom_bytes = 0
     """The memory that it had when it was killed for lack of memory; 0: it was not."""
+    cleanup_problem: Topic | None = None
+    """What has gone wrong after SIGTERM."""
     original: PendingFile | None = None
     """The last result of this process, which it keeps in its memory until its next job."""
     shared_bytes = 0
@@ -149,8 +151,6 @@ class TaskProcess:
         """The time at which the process ends, if it gets no task before."""
         self.kill_outcome: Outcome | None = None
         """The reason why the process must end, if the node has decided this."""
-        self.cleanup_problem: Topic | None = None
-        """What has gone wrong after SIGTERM."""
         self.has_protocol_error = False
         """Whether the reason is that the process has sent invalid data."""
         self.is_ending = False

@@ -1,0 +1,90 @@
+"""A retry runs nothing in a block whose clean-up is done, unless it repeats the block's set-up too."""
+
+import pytest
+
+from meshflow.protocol.records import State
+
+SESSION = """
+@task
+def expose(sample, folder, seconds=1, *, context):
+    write(folder, context, f"{{sample}}{{seconds}}")
+    return 1
+
+@task
+def samples(folder):
+    return [*"ab"]
+
+@task
+def measure(sample, folder):
+    {measure}
+
+@task
+def root(folder, x):
+    names = samples(folder)
+    act(folder, "on").result()
+    try:
+        {session}
+    finally:
+        act(folder, "off").result()
+"""
+PLAIN = "return expose(sample, folder).result()"
+WITH_SHUTTER = f"act(folder, 'open').result()\n    try: {PLAIN}\n    finally: act(folder, 'close').result()"
+LOOP = "[measure(sample, folder).result() for sample in names.result()]"
+MAP = "expose.map(names, folder=folder).result()"
+
+
+def complete(story, measure, session, source=SESSION):
+    story.start(source.format(measure=measure, session=session))
+    assert story.finish() is State.COMPLETED, story.run.reason
+    return story.effects
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "effects"),
+    [
+        ("expose(sample, folder)", "expose(sample, folder, 2)", "on a2 b2 off"),
+        (PLAIN, f"act(folder, 'aim').result(); {PLAIN}", "on aim a1 aim b1 off"),
+        (PLAIN, "expose(sample, folder).result(); act(folder, 'read').result()", "on a1 read b1 read off"),
+    ],
+)
+def test_a_new_call_at_any_depth_is_refused_and_the_next_retry_starts_afresh(story, old, new, effects):
+    before = complete(story, PLAIN, LOOP)
+    assert (story.retry(old, new), story.effects) == (State.ABORTED, before)
+    assert "clean-up may have undone the kept calls" in story.run.reason
+    assert (story.retry(), story.effects) == (State.COMPLETED, f"{before} {effects}")
+
+
+@pytest.mark.parametrize("session", [MAP, MAP.replace("expose", "measure")])
+def test_a_new_row_is_refused(story, session):
+    before = complete(story, PLAIN, session)
+    assert (story.retry('"ab"', '"abc"'), story.effects) == (State.ABORTED, before)
+    assert story.retry() is State.COMPLETED
+    first, *rows, last = story.effects.removeprefix(before).split()
+    assert (first, sorted(rows), last) == ("on", ["a1", "b1", "c1"], "off")
+
+
+@pytest.mark.parametrize("session", [LOOP, MAP.replace("expose", "measure"), MAP])
+def test_an_edit_without_a_new_call_repeats_nothing(story, session):
+    before = complete(story, PLAIN, session)
+    edited = story.retry("def root(folder, x):", "def root(folder, x):\n    'Edited.'; x = 2")
+    assert (edited, story.retry(PLAIN, f"{PLAIN} + 1"), story.effects) == (State.COMPLETED, State.COMPLETED, before)
+
+
+def test_a_caller_that_starts_afresh_on_request_gets_the_outer_setup(story):
+    before = complete(story, WITH_SHUTTER, LOOP)
+    assert (story.retry(again=["measure_2"]), story.effects) == (State.COMPLETED, f"{before} {before}")
+
+
+def test_a_caller_without_a_cleanup_keeps_its_calls_when_it_runs_again(story):
+    before = complete(story, PLAIN, LOOP)
+    assert (story.retry(again=["measure_2"]), story.effects) == (State.COMPLETED, before)
+
+
+def test_the_advice_of_a_refusal_repeats_all_callers_at_once(story):
+    before = complete(story, WITH_SHUTTER, LOOP, SESSION.replace('act(folder, "off").result()', "pass"))
+    assert story.retry("return 1", "return 2") is State.ABORTED
+    assert "add --again" in story.run.reason
+    assert (story.retry(again=["measure"]), "on " + story.effects.removeprefix(before + " ")) == (
+        State.COMPLETED,
+        before,
+    )
