@@ -69,9 +69,12 @@ class SharedLoop:
             return result
         finally:
             if os.getpid() == self._pid:
-                self._cancel([main])  # A signal may have interrupted the loop.
+                is_interrupted = not main.done()  # By a signal.
+                self._cancel([main])
                 self._end_tasks([*byte_code.nested(code)] if keeps_helpers else None)
                 self._reset()
+                if is_interrupted and not main.cancelled() and isinstance(error := main.exception(), Exception):
+                    raise error  # Its clean-up has failed.
 
     def _create_task(self, loop: Any, coroutine: Any, /, **options: Any) -> "asyncio.Task[Any]":
         frame = sys._getframe(1)

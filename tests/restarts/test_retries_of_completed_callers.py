@@ -1,5 +1,7 @@
 """A retry runs nothing in a block whose clean-up is done, unless it repeats the block's set-up too."""
 
+from pathlib import Path
+
 import pytest
 
 from meshflow.protocol.records import State
@@ -88,3 +90,64 @@ def test_the_advice_of_a_refusal_repeats_all_callers_at_once(story):
         State.COMPLETED,
         before,
     )
+
+
+ORDERS = """
+@task
+def process(order, folder):
+    act(folder, f"charge{{order}}").result()
+    is_shipped = False
+    try:
+        for step in range(5 * order):
+            act(folder, "look").result()
+        if wait_for(f"ok{{order}}").result():
+            order or decline_once(folder).result()
+            act(folder, f"ship{{order}}").result()
+            is_shipped = True
+    finally:
+        if not is_shipped:
+            act(folder, f"refund{{order}}").result()
+
+@task
+def decline_once(folder):
+    assert "refund0" in Path(folder, "ledger").read_text()
+
+@task
+def draft(order, folder):
+    return 1
+
+@task
+def root(folder, x):
+    {orders}
+"""
+
+
+@pytest.mark.parametrize(
+    "orders",
+    [
+        "process.map([0, 1], folder=folder).result()",
+        "calls = [process(each, folder) for each in (0, 1)]; calls[1].result(); calls[0].result()",
+    ],
+)
+def test_a_completed_order_keeps_its_approval_while_another_starts_afresh(story, orders):
+    story.start(ORDERS.format(orders=orders))
+    assert story.finish(ok0=True, ok1=True) is State.FAILED
+    before = story.effects
+    story.run = story.run.retry()
+    assert story.finish(ok0=True, ok1=False) is State.COMPLETED
+    assert story.effects == f"{before} charge0 ship0"
+
+
+@pytest.mark.parametrize(
+    "orders",
+    ["draft(1, folder).result(); process(1, folder).result()", "process(1, folder, after=draft(1, folder)).result()"],
+)
+def test_another_answer_after_a_new_draft_names_the_calls_that_it_leaves_behind(story, orders):
+    story.start(ORDERS.format(orders=orders))
+    assert story.finish(ok1=True) is State.COMPLETED
+    Path("flow.py").write_text(Path("flow.py").read_text().replace("return 1", "return 2"))
+    story.run = story.run.retry()
+    story.reach("ok1")
+    assert story.finish(ok1=False) is State.COMPLETED
+    assert story.effects.endswith("ship1 refund1")
+    assert "has taken another path" in story.warnings

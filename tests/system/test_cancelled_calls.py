@@ -1,5 +1,6 @@
 """A cancelled call cleans up in its own process, and its run hears if that goes wrong."""
 
+import asyncio
 import threading
 from pathlib import Path
 
@@ -13,8 +14,7 @@ from tests.system.real_mesh import eventually, finish, local_mesh
 pytestmark = pytest.mark.system
 
 
-@task
-def expose(folder, cleanup):
+def hold_open(folder, cleanup):
     try:
         Path(folder, "open").touch()
         threading.Event().wait()
@@ -23,6 +23,24 @@ def expose(folder, cleanup):
             raise OSError("the shutter is stuck")
         threading.Event().wait(None if cleanup == "hangs" else 0.2)
         Path(folder, "open").unlink()
+
+
+expose = task(hold_open, name="expose")
+
+
+@task(name="expose")
+async def expose_in_loop(folder, cleanup):
+    try:
+        Path(folder, "open").touch()
+        await asyncio.Event().wait()
+    finally:
+        raise OSError("the shutter is stuck")
+
+
+@task(name="expose")
+def expose_after_call(folder, cleanup):
+    is_open(folder).result()
+    hold_open(folder, cleanup)
 
 
 @task
@@ -67,6 +85,28 @@ def test_the_caller_ends_after_the_cleanup_and_the_run_reports_its_problem(clien
     assert finish(run) is State.COMPLETED, run.reason
     assert run.result() == bool(topics)
     assert [(note.topic, note.detail) for note in run.view().outcome.notes] == [(each, "'expose'") for each in topics]
+
+
+@pytest.mark.parametrize(
+    ("callee", "cleanup", "topic"),
+    [
+        (expose_in_loop, "fails", Topic.FAILED_CLEANUP),
+        (expose_after_call, "fails", Topic.FAILED_CLEANUP),
+        (expose_after_call, "hangs", Topic.KILLED_CLEANUP),
+    ],
+)
+def test_the_cleanup_of_a_coroutine_or_a_caller_is_reported_too(client, tmp_path, callee, cleanup, topic):
+    @task
+    def parent():
+        call = callee(str(tmp_path), cleanup)
+        wait_for("cancel").result()
+        call.cancel()
+
+    run = client.submit(workflow(name="main")(lambda: parent()))
+    eventually((tmp_path / "open").exists, "the exposure")
+    run.send("cancel", True)
+    assert finish(run) is State.COMPLETED, run.reason
+    assert (topic, "'expose'") in [(note.topic, note.detail) for note in run.view().outcome.notes]
 
 
 def test_a_sleep_does_not_queue_behind_the_map_of_its_caller(client, tmp_path):

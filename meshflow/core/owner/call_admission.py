@@ -7,7 +7,6 @@ from meshflow.core.owner.loans import Loans
 from meshflow.core.owner.owner_settings import OwnerSettings
 from meshflow.core.run.dagrun import DagRun
 from meshflow.core.run.holders import may_have_instrument
-from meshflow.core.run.retry_progress import Progress
 from meshflow.core.run.task_calls import Caller, decode_spec
 from meshflow.errors import PeerError, UsageError
 from meshflow.protocol.graph import DagSpec, TaskSpec, check
@@ -53,8 +52,9 @@ class CallAdmission:
         names = tuple([self._unique_name(each.name) for each in own])
         definition = request.spec, request.payloads, arguments, names
         has_instrument = bool(lent) and may_have_instrument(fold.calls, task)
-        is_renewed = fold.calls.progress_at_root(task) >= Progress.RENEWED
-        kept_wait = None if has_instrument or is_renewed else request.kept_wait
+        kept_wait = request.kept_wait
+        if kept_wait is not None and (has_instrument or fold.calls.may_see_new_result(task)):
+            kept_wait = None
         return TaskCalled(
             task,
             request.key,

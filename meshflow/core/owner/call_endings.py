@@ -13,7 +13,6 @@ import math
 
 from meshflow.core.owner.attempts import Attempts
 from meshflow.core.owner.scheduler import DagScheduler
-from meshflow.core.run.retry_progress import Progress
 from meshflow.core.run.task_calls import Call, Caller
 from meshflow.protocol.effects import Send
 from meshflow.protocol.messages import Cancel
@@ -100,7 +99,7 @@ class CallEndings:
         self.end_at_once(task, _REPLAYED)
 
     def _warn_of_skipped_cleanup(self, task: int) -> None:
-        if task in self._fold.calls.with_handlers and self._fold.calls.progress_at_root(task) > Progress.REPLAYED:
+        if task in self._fold.calls.with_handlers and not self._fold.calls.has_only_replayed(task):
             self._attempts.warn(Topic.UNFINISHED_CLEANUP, task)
 
     def cancel(self, call: Call, why: str) -> None:

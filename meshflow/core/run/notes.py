@@ -81,7 +81,7 @@ WORDINGS = {
         "if they clean up, do their work by hand, and move them into `finally`",
     ),
     Topic.SKIPPED_CALL: Wording(
-        "a retry has taken another path than the failed attempt, which had called ",
+        "a retry has taken another path than the earlier attempt, which had called ",
         "check that this has undone no call that was kept; to repeat all calls, clean up in `finally`",
     ),
     Topic.FAILED_CLEANUP: Wording("a clean-up has failed: ", "check it, and finish it by hand"),

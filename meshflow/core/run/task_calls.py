@@ -16,6 +16,7 @@ Invariants:
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
+from itertools import takewhile
 from typing import assert_never
 
 from meshflow.core.run.call_paths import call_path
@@ -129,6 +130,12 @@ class Call(Struct, frozen=False):
     """Of its failed callers. A task that cleans up for the others counts too."""
     is_overtaken: bool = False
     has_wait_below: bool = False
+    is_renewed: bool = False
+    """Whether a task in or below it has a new result, and not one from before a retry."""
+    follows_renewal: bool = False
+    """Whether such a call of its caller had ended when it was made."""
+    has_parents: bool = False
+    """Whether it takes the handles of other calls."""
     made_turn: int = 0
     ended_turn: int = 0
     ended_at: float = 0.0
@@ -172,6 +179,8 @@ class Caller(Struct, frozen=False):
     """After it has failed, the keys of the calls for which its own call waits (invariant 2); None: it does not wait."""
     has_started_afresh: bool = False
     """Whether a retry has, after a clean-up."""
+    has_renewal: bool = False
+    """Whether a call with `is_renewed` has ended."""
 
     def next_turn(self) -> int:
         """Count an event."""
@@ -244,6 +253,7 @@ class TaskCalls:
             label=entry.label,
             survives_cancel=(entry.facts is not None and entry.facts.is_cleanup) or self.survives_cancel(entry.caller),
             attempt=attempt,
+            has_parents=bool(entry.arguments),
         )
         if entry.caller not in self.callers and entry.caller in self.of_task:
             self.of_task[entry.caller].callers.append(entry.caller)
@@ -253,6 +263,7 @@ class TaskCalls:
         caller.by_key[call.key] = caller.open[call.key] = call
         caller.made.append(call)
         call.made_turn = caller.next_turn()
+        call.follows_renewal = caller.has_renewal
         self._attach(call)
         if any(task.takes_value for task in dag.tasks.values()):
             for outer in self.calls_above(call.caller):
@@ -436,12 +447,24 @@ class TaskCalls:
         elif self._is_new_result(end, spec, call):
             is_passive = end.task in self.callers or (end.task in self.specs and bool(spec.wait_name))
             self._progress.advance(callers, Progress.RENEWED if is_passive else Progress.ACTED)
+            for outer in takewhile(lambda each: not each.is_renewed, self.calls_above(end.task)):
+                outer.is_renewed = True
         elif self._may_have_acted(end, spec):
             self._progress.advance(callers, Progress.ATTEMPTED)
 
-    def progress_at_root(self, task: int) -> Progress:
-        """That of the root of any task."""
-        return self._progress.of(self.root_of(task))
+    def has_only_replayed(self, task: int) -> bool:
+        """Whether all ended calls below the root of any task have kept their results from before a retry."""
+        return self._progress.of(self.root_of(task)) is Progress.REPLAYED
+
+    def may_see_new_result(self, task: int) -> bool:
+        """Whether a result that this run has made may come before the next call of any task. Other rows of its map,
+        and calls that run beside its own, do not."""
+        return self._progress.of(task) >= Progress.RENEWED or any(map(self._follows_renewal, self.calls_above(task)))
+
+    def _follows_renewal(self, call: Call) -> bool:
+        is_workflow = sum(not self.specs[task].is_builtin for task in call.tasks) > 1
+        has_new_parent = call.has_parents and self.callers[call.caller].has_renewal
+        return call.follows_renewal or has_new_parent or (is_workflow and call.is_renewed)
 
     def is_replaying(self, task: int) -> bool:
         """See `RetryProgress.is_replaying`, for the root of any task."""
@@ -496,6 +519,7 @@ class TaskCalls:
             caller.outliving.pop(call.key, None)
         call.ended_turn = caller.next_turn()
         call.ended_at = ended_at
+        caller.has_renewal |= call.is_renewed
         call.is_after_stop = self._is_stopping
         call.is_interrupted = caller.ending is not None and not call.outlasts_ending
         self.changed[call.caller] = None

@@ -36,6 +36,11 @@ class EarlierOrder:
         """See `EarlierCall`."""
         return site in self.ranks and self.calls[self.ranks[site]].lacks_setup
 
+    def left_behind(self) -> list[str]:
+        """The names of the calls with results that were not made again so far, without waits and clean-ups."""
+        calls = [self.calls[rank] for rank in self.results()]
+        return [call.name for call in calls if call.site not in self._keys and not call.may_undo]
+
     def is_behind(self, has_ended: Callable[[str], bool]) -> bool:
         """Whether the caller has made only earlier calls, and not all that had ended have ended again."""
         sites = (call.site for call in self.calls if call.has_ended)

@@ -63,6 +63,10 @@ class EndedCalls:
             if (rank := self._earlier.rank(name, key, site, is_harmless=is_harmless)) is not None:
                 self.ranks[key], self.order[rank] = rank, key
 
+    def left_behind_by(self, site: str) -> list[str]:
+        """See `EarlierOrder.left_behind`. Empty if this call was made before the retry too."""
+        return [] if site in self._earlier.ranks else self._earlier.left_behind()
+
     def lacks_setup(self, site: str) -> bool:
         """See `EarlierCall`."""
         return self._earlier.lacks_setup(site)

@@ -494,7 +494,7 @@ class TaskRunner:
             outcome = replace(outcome, task=failed_call(exc))
         if host is not None and host.options and host.options.retries and not is_retryable(host.retry_on, exc):
             outcome = outcome.as_permanent()
-        if termination.has_led_to(exc):
+        if termination.has_led_to(exc) and not outcome.task:  # A failed call is reported by its own name.
             outcome = outcome.with_notes([Note(Topic.FAILED_CLEANUP, outcome.summary)])
         process_tree.await_sigterm_after(foreign_text(exc))
         error = pickle_for_caller(exc) if is_called else pickle_for_log(exc)

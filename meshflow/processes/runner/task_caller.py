@@ -97,6 +97,7 @@ class TaskCaller:
         self._lock = threading.RLock()
         self._generator_uses = random_streams.UseCounter()
         self._unread: dict[str, None] = {}
+        self._has_waited = False
         self._unused_waits: dict[str, None] = {}
         """The calls of `wait_for` whose handles were neither read nor passed on."""
         self._unseen_answers: set[str] = set()
@@ -296,6 +297,10 @@ class TaskCaller:
             else:
                 name = end.name
             self._track(key, call)
+            if role.may_undo and self._has_waited and not self._has_undone:
+                for skipped in self._ends.left_behind_by(identity.site)[:1]:  # Another answer may refund what is kept.
+                    self._owner.warn(Note(Topic.SKIPPED_CALL, repr(skipped), skipped))
+            self._has_waited |= call.is_wait and not call.is_sleep
             self._has_undone |= role.may_undo and not call.is_wait
             if role.has_handlers and not role.is_cleanup:
                 self._guarded.add(key, call.dag.result_task)

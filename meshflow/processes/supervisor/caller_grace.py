@@ -4,7 +4,7 @@ import math
 
 from meshflow.protocol import wire
 from meshflow.protocol.outcomes import PLAIN, Outcome
-from meshflow.protocol.task_calls import END_CALLS, EndCalls
+from meshflow.protocol.task_calls import END_CALLS, AwaitCleanups, EndCalls
 
 MAX_CLEANUP_S = 600.0
 
@@ -13,6 +13,11 @@ def end_request(kill_outcome: Outcome | None) -> dict[str, object]:
     """The arguments of `END_CALLS`, for a process that the node has terminated for this reason."""
     outcome = kill_outcome or PLAIN
     return {"request": wire.encode(EndCalls(outcome.cause, outcome.summary))}
+
+
+def has_returned(arguments: dict[str, object]) -> bool:
+    """Whether a signal with these arguments is the last one of a caller whose function has ended."""
+    return arguments.get("request") == wire.encode(AwaitCleanups(), is_sound=True)
 
 
 class CallerGrace:

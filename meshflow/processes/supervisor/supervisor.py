@@ -39,7 +39,7 @@ from meshflow.processes.ipc.frames import (
 from meshflow.processes.supervisor import split
 from meshflow.processes.supervisor.allocation import Allocator
 from meshflow.processes.supervisor.assignment import Assignment
-from meshflow.processes.supervisor.caller_grace import end_request
+from meshflow.processes.supervisor.caller_grace import end_request, has_returned
 from meshflow.processes.supervisor.launcher import ProcessExit
 from meshflow.processes.supervisor.pool import Pool, SupervisorSettings
 from meshflow.processes.supervisor.preparation import Preparation
@@ -582,6 +582,8 @@ class Supervisor:
             return
         if head.excludes_waits and action in (AWAIT_CALLS, AWAIT_SUSPENDABLE):
             self._pause_timeout(head, call)
+        if head.timeout is not None and has_returned(arguments):
+            head.timeout.cancel()
         process.caller_grace.note_signal(call, action)
         if action == END_CALLS:
             arguments = end_request(process.kill_outcome)
@@ -728,13 +730,12 @@ class Supervisor:
 
 
 def _kill_outcome(process: TaskProcess, assignment: Assignment) -> Outcome | None:
-    """The run of a called task may still complete, so it must hear of a problem in the clean-up. The owner judges the
-    clean-up of callers."""
+    """The run of a called task may still complete, so it must hear of a problem in the clean-up."""
     job = assignment.job
     outcome = process.kill_outcome
     if outcome is None or outcome is _NODE_STOPPED or process.cleanup_problem is None:
         return outcome
-    if not isinstance(job, SingleJob) or job.called is None or assignment.is_calling:
+    if not isinstance(job, SingleJob) or job.called is None or outcome.cause is Cause.OUT_OF_MEMORY:
         return outcome
     return outcome.with_notes([Note(process.cleanup_problem, repr(job.name), job.name.partition("[")[0])])
 

@@ -9,9 +9,11 @@ import pytest
 
 from meshflow.models.task_data import MultiTaskData, TaskData
 from meshflow.packing import datasets
+from meshflow.protocol import wire
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import ExtendField, GetField, Pickled, Refused, SetFields
+from meshflow.protocol.task_calls import CALL, AwaitCleanups
 from meshflow.tasks import ShellTask
 from meshflow.tasks.bash_task import BashTask
 from tests.processes.supervisor_bench import WORKFLOW, Signal, SupervisorBench, data_of
@@ -67,6 +69,18 @@ def test_start_dag_of_an_unknown_dag_raises_in_the_task(bench: SupervisorBench) 
     bench.supervisor.answer(attempt, asked(bench, attempt).call, None, "no dag 'sub' in workflow 'flow'")
 
     assert bench.end(attempt).reason.splitlines()[0] == "DagNameUnknown: no dag 'sub' in workflow 'flow'"
+
+
+def test_the_timeout_of_a_caller_ends_when_it_only_awaits_the_cleanup_of_its_calls(bench: SupervisorBench) -> None:
+    def has_returned(_data: Given, _store: Given, signal: Given, _context: Given) -> None:
+        signal._client.ask_owner(CALL, wire.encode(AwaitCleanups()))
+
+    attempt = bench.start(has_returned, timeout_s=600)
+    signal = asked(bench, attempt)
+
+    assert bench.supervisor._jobs[attempt].timeout.cancelled()
+    bench.supervisor.answer(attempt, signal.call, b"")
+    assert bench.end(attempt).state is State.COMPLETED
 
 
 def test_join_dags_waits_for_its_answer(bench: SupervisorBench) -> None:
