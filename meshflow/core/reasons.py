@@ -848,7 +848,7 @@ def of_run(run: Run, nodes: Sequence[Node], now: float, store_error: str = "") -
     if store_error:
         return of_store(subject, store_error)
     if run.stopping is not None:
-        return replace(_stopping(run, subject, run.stopping), because=_of_running(run, nodes))
+        return replace(_stopping(run, subject, run.stopping), because=_of_unfinished(run, nodes))
     if run.paused_at is not None:
         return _paused(run, subject, "is paused", _of_running(run, nodes))
     if run.is_foreground:
@@ -861,7 +861,7 @@ def of_run(run: Run, nodes: Sequence[Node], now: float, store_error: str = "") -
     because = (*_of_dags(run, nodes), *_of_all_tasks(run, nodes))
     stops = [dag.stopping for dag in run.dags.values() if not dag.state.is_final]
     if len(stops) == 1 and stops[0] is not None:
-        return replace(_stopping(run, subject, stops[0]), because=_of_running(run, nodes))
+        return replace(_stopping(run, subject, stops[0]), because=_of_unfinished(run, nodes))
     causes = [each for each in because if each.code != WAITING_FOR_CALLS]
     if causes and not any(each.code in ("running", "starting") for each in causes):
         return Reason(causes[0].code, subject, "waits", causes[0].since, because=because)
@@ -912,6 +912,21 @@ def _of_running(run: Run, nodes: Sequence[Node] = ()) -> tuple[Reason, ...]:
         if task.state is State.RUNNING and number not in explained[dag.run]
     ]
     return (*reasons, *of_tasks(others, ()))
+
+
+def _of_unfinished(run: Run, nodes: Sequence[Node]) -> tuple[Reason, ...]:
+    """A stopping run also waits for the callers and calls that clean up, which may need a node or a value."""
+    dags = []
+    for dag in run.dags.values():
+        callers = {task.caller: None for task in dag.tasks}
+        others = {
+            number: None
+            for number, task in enumerate(dag.tasks)
+            if task.state is State.RUNNING or is_suspended(task) or (task.caller is None and number not in callers)
+        }
+        if len(others) < len(dag.tasks):
+            dags.append((dag.tasks, waits_of(dag, nodes), others))
+    return (*_of_running(run, nodes), *_of_groups(dags, nodes))
 
 
 def sentences(reason: Reason) -> list[str]:

@@ -127,3 +127,22 @@ def test_a_sleep_does_not_queue_behind_the_map_of_its_caller(client, tmp_path):
     run.send("cancel", True)
     assert finish(run) is State.COMPLETED, run.reason
     assert len([*tmp_path.iterdir()]) < 200
+
+
+def test_a_stopping_run_explains_the_wait_in_a_cleanup(client):
+    @task
+    def parent():
+        try:
+            wait_for("never").result()
+        finally:
+            wait_for("safe").result()
+
+    def waits():
+        return [each.subject for each in run.explain().because if each.code == "waiting_for_value"]
+
+    run = client.submit(workflow(name="main")(lambda: parent()))
+    eventually(waits, "the first wait")
+    run.stop()
+    eventually(lambda: waits() == ["task 'safe'"], "the wait in the clean-up")
+    run.send("safe", True)
+    assert finish(run) is State.STOPPED
