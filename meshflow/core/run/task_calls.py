@@ -16,7 +16,6 @@ Invariants:
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
-from itertools import takewhile
 from typing import assert_never
 
 from meshflow.core.run.call_paths import call_path
@@ -447,7 +446,9 @@ class TaskCalls:
         elif self._is_new_result(end, spec, call):
             is_passive = end.task in self.callers or (end.task in self.specs and bool(spec.wait_name))
             self._progress.advance(callers, Progress.RENEWED if is_passive else Progress.ACTED)
-            for outer in takewhile(lambda each: not each.is_renewed, self.calls_above(end.task)):
+            for outer in self.calls_above(end.task):
+                if outer.is_renewed:
+                    break
                 outer.is_renewed = True
         elif self._may_have_acted(end, spec):
             self._progress.advance(callers, Progress.ATTEMPTED)
