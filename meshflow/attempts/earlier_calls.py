@@ -31,6 +31,8 @@ class _CallKey(Struct):
     def difference(self, now: "_CallKey") -> str:
         if not now.code and self.code:
             return "it cleans up after a repeated call"
+        if self.code and self.code != now.code and now.code.startswith(self.code):  # The rest names its loans.
+            return "another run may have used its instrument"
         if self.code != now.code:
             return "its code has changed"
         return "" if self.input_digest == now.input_digest else "its inputs have changed"

@@ -27,6 +27,8 @@ class CallFacts(Struct, tag=240):
     """The place at which the caller may clean up in its own code after a block around the call."""
     lacks_setup: bool = False
     """As in `EarlierCall`."""
+    had_result: bool = False
+    """Whether the call has completed before a retry."""
 
 
 class PastCall(Struct, tag=241):

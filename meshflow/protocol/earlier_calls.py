@@ -51,7 +51,7 @@ class EarlierCall(Struct, tag=211):
     is_overtaken: bool = False
     """As in `CallFacts` and `core/run/caught_failures.py`. Both are False if its caller starts afresh."""
     lacks_setup: bool = False
-    """Whether its completed caller has cleaned up after it, which may have undone the calls before it."""
+    """Whether its completed caller has cleaned up after it, which may have undone the calls around it."""
 
     def without_answer(self) -> "EarlierCall":
         """The call, for which a person is asked again if it is a wait."""

@@ -4,6 +4,8 @@ from pathlib import Path
 
 import pytest
 
+from meshflow.core.limits.instruments import Instruments
+from meshflow.core.worker.bookings import Capacity
 from meshflow.protocol.records import State
 
 SESSION = """
@@ -13,16 +15,12 @@ def expose(sample, folder, seconds=1, *, context):
     return 1
 
 @task
-def samples(folder):
-    return [*"ab"]
-
-@task
 def measure(sample, folder):
     {measure}
 
 @task
 def root(folder, x):
-    names = samples(folder)
+    names = [*"ab"]
     act(folder, "on").result()
     try:
         {session}
@@ -31,7 +29,7 @@ def root(folder, x):
 """
 PLAIN = "return expose(sample, folder).result()"
 WITH_SHUTTER = f"act(folder, 'open').result()\n    try: {PLAIN}\n    finally: act(folder, 'close').result()"
-LOOP = "[measure(sample, folder).result() for sample in names.result()]"
+LOOP = "[measure(sample, folder).result() for sample in names]"
 MAP = "expose.map(names, folder=folder).result()"
 
 
@@ -92,13 +90,38 @@ def test_the_advice_of_a_refusal_repeats_all_callers_at_once(story):
     )
 
 
+def test_a_changed_setup_is_refused_before_it_runs(story):
+    before = complete(story, PLAIN, LOOP)
+    assert (story.retry('"on"', '"high"'), story.effects) == (State.FAILED, before)
+    assert (story.retry(), story.effects) == (State.COMPLETED, f"{before} high a1 b1 off")
+
+
+def test_a_refusal_ends_after_the_cleanup_has_left_its_finally_clause(story):
+    before = complete(story, PLAIN, LOOP)
+    assert (
+        story.retry('finally:\n        act(folder, "off")', 'finally:\n        pass\n    act(folder, "off")')
+        is State.COMPLETED
+    )
+    assert story.retry("return 1", "return 2") is State.ABORTED
+    assert (story.retry(), story.effects) == (State.COMPLETED, f"{before} {before}")
+
+
+def test_the_holder_of_an_instrument_repeats_all_calls_at_once(story):
+    story.mesh.equip(story.worker, Capacity(offers=(("stage", 1),)), Instruments())
+    before = complete(
+        story, WITH_SHUTTER, LOOP, SESSION.replace("@task\ndef root", "@task(needs={{'stage': 1}})\ndef root")
+    )
+    assert (story.retry("return 1", "return 2"), story.effects) == (State.COMPLETED, f"{before} {before}")
+    assert "'act' (another run may have used its instrument)" in story.warnings
+
+
 ORDERS = """
 @task
 def process(order, folder):
     act(folder, f"charge{{order}}").result()
     is_shipped = False
     try:
-        for step in range(5 * order):
+        for step in range(15 * order):
             act(folder, "look").result()
         if wait_for(f"ok{{order}}").result():
             order or decline_once(folder).result()
@@ -110,7 +133,7 @@ def process(order, folder):
 
 @task
 def decline_once(folder):
-    assert "refund0" in Path(folder, "ledger").read_text()
+    assert Path(folder, "repaired").exists()
 
 @task
 def draft(order, folder):
@@ -122,17 +145,34 @@ def root(folder, x):
 """
 
 
+BESIDE = "calls = [process(each, folder) for each in (0, 1)]; calls[0].result(); calls[1].result()"
+
+
+def ship_one_order(story, orders):
+    story.start(ORDERS.format(orders=orders))
+    if "start" in orders:
+        story.run.send("start", True)
+    story.run.send("ok1", True)
+    story.mesh.work_until(lambda: "ship1" in story.effects)
+    assert story.finish(ok0=True) is State.FAILED
+
+
+@pytest.mark.parametrize("failure_count", [1, 2])
 @pytest.mark.parametrize(
     "orders",
     [
         "process.map([0, 1], folder=folder).result()",
-        "calls = [process(each, folder) for each in (0, 1)]; calls[1].result(); calls[0].result()",
+        BESIDE,
+        "first = wait_for('start'); " + BESIDE.replace("folder)", "folder, after=first)"),
     ],
 )
-def test_a_completed_order_keeps_its_approval_while_another_starts_afresh(story, orders):
-    story.start(ORDERS.format(orders=orders))
-    assert story.finish(ok0=True, ok1=True) is State.FAILED
+def test_a_completed_order_keeps_its_approval_while_another_starts_afresh(story, orders, failure_count):
+    ship_one_order(story, orders)
+    for _ in range(1, failure_count):
+        story.run = story.run.retry()
+        assert story.finish(ok0=True) is State.FAILED
     before = story.effects
+    (story.ledger.folder / "repaired").touch()
     story.run = story.run.retry()
     assert story.finish(ok0=True, ok1=False) is State.COMPLETED
     assert story.effects == f"{before} charge0 ship0"
@@ -140,14 +180,17 @@ def test_a_completed_order_keeps_its_approval_while_another_starts_afresh(story,
 
 @pytest.mark.parametrize(
     "orders",
-    ["draft(1, folder).result(); process(1, folder).result()", "process(1, folder, after=draft(1, folder)).result()"],
+    [
+        "draft(1, folder).result(); process(1, folder).result()",
+        "process(1, folder, after=draft(1, folder)).result()",
+        "draft(1, folder); process(1, folder).result()",
+    ],
 )
 def test_another_answer_after_a_new_draft_names_the_calls_that_it_leaves_behind(story, orders):
     story.start(ORDERS.format(orders=orders))
     assert story.finish(ok1=True) is State.COMPLETED
     Path("flow.py").write_text(Path("flow.py").read_text().replace("return 1", "return 2"))
     story.run = story.run.retry()
-    story.reach("ok1")
     assert story.finish(ok1=False) is State.COMPLETED
     assert story.effects.endswith("ship1 refund1")
     assert "has taken another path" in story.warnings

@@ -12,7 +12,7 @@ from functools import cached_property
 from meshflow.core.retry.history import History
 from meshflow.core.retry.undone_calls import CLEANED_UP_BY_CALLEE, RELEASED, MadeCall, UndoneCalls
 from meshflow.core.retry.updated_files import expect_last_updates
-from meshflow.core.run.call_paths import call_path, instance_paths, split_root
+from meshflow.core.run.call_paths import call_path, instance_paths
 from meshflow.core.run.caught_failures import (
     CallSummary,
     Undoing,
@@ -43,7 +43,10 @@ class _LoggedCall(Struct, frozen=False):
     is_cleanup: bool
     is_wait: bool
     open: dict[int, None]
+    is_workflow: bool
     turn: int = 0
+    is_renewed: bool = False
+    """Whether a task in or below it has made a new result."""
 
 
 class CallArchive:
@@ -74,8 +77,8 @@ class CallArchive:
         """The callers that must start afresh because of these."""
         self._turn = 0
         self._waits: dict[int, ValueWait] = {}
-        self._renewed: dict[str, None] = {}
-        """The paths of the roots below which a task has made a new result."""
+        self._replayed: dict[int, None] = {}
+        """The kept waits and their callers, which have only passed an earlier answer on."""
         self._dags = iter({dag.result: dag for dag in self._table.called.values()}.values())
         self._callers = dict.fromkeys(task.caller for task in self._table.tasks)
         for task in range(len(history.spec.tasks)):
@@ -117,9 +120,12 @@ class CallArchive:
         dag, caller = next(self._dags), self.paths[entry.caller]
         tasks = [each for task in dag.tasks for each in (task, *self._table.instances.get(task, ()))]
         is_wait = len(tasks) == 1 and bool(dag.tasks[dag.result].wait_name)
-        logged = _LoggedCall(entry.caller, entry.site, entry.is_cleanup, is_wait, dict.fromkeys(tasks))
+        is_workflow = sum(not spec.is_builtin for spec in dag.tasks.values()) > 1
+        logged = _LoggedCall(entry.caller, entry.site, entry.is_cleanup, is_wait, dict.fromkeys(tasks), is_workflow)
         logged.turn = self._turn if entry.kept_wait else 0
         self._logged.update(dict.fromkeys(tasks, logged))
+        if entry.kept_wait is not None:
+            self._replayed.update(dict.fromkeys(self._with_calling_tasks(dag.result)))
         key = "" if len(tasks) > 1 or is_wait or entry.arguments or dag.result in self._callers else entry.key
         calls, name = self.calls.setdefault(caller, {}), dag.local_names[dag.tasks[dag.result].name]
         known = calls.setdefault(entry.site, EarlierCall(caller, entry.site, name, key))
@@ -164,7 +170,7 @@ class CallArchive:
             end = replace(self._history.entry_of(row), value=replace(row.value, holder=NO_NODE))
             end = with_outcome(end, Outcome(Cause.REUSED, summary, input_digest=row.outcome.input_digest))
         if row.outcome.cause is not Cause.REUSED and not is_cleanup:
-            self._renewed[split_root(path)[0]] = None
+            self._note_renewal(row.task)
         self.tasks[path] = replace(self.tasks[path], code=code, end=end, is_forced=False)
 
     def _note_end(self, row: AttemptRow) -> None:
@@ -181,8 +187,33 @@ class CallArchive:
             logged.turn = logged.turn or self._turn
         if logged.is_wait and row.state is State.COMPLETED and row.task in self._waits:
             call = replace(call, wait=replace(self._waits[row.task], seq=-1))
-            self._renewed[split_root(call.caller)[0]] = None
+            self._note_renewal(row.task)
         calls[logged.site] = replace(call, has_ended=True)
+
+    def _with_calling_tasks(self, task: int) -> Iterator[int]:
+        """Any task of the log and its callers, from the nearest."""
+        yield task
+        while task in self._logged:
+            task = self._logged[task].caller
+            yield task
+
+    def _note_renewal(self, task: int) -> None:
+        for each in () if task in self._replayed else self._with_calling_tasks(task):
+            if each not in self._logged or self._logged[each].is_renewed:
+                break
+            self._logged[each].is_renewed = True
+
+    def _update_turns(self) -> None:
+        """An answer that this run has not reached may belong to results that were replaced, by calls of any caller
+        above it. A single task or map that has not completed replaces nothing that others have seen."""
+        turns = {(self.paths[logged.caller], logged.site): logged.turn for logged in self._logged.values()}
+        replacing = [each for each in self._logged.values() if each.is_renewed and (each.turn or each.is_workflow)]
+        renewed = {self.paths[logged.caller]: None for logged in replacing}
+        for caller, calls in self.calls.items():
+            if caller in renewed or any(task.caller in renewed for task in self.with_callers(caller)):
+                for site, call in calls.items():
+                    turn = turns.get((caller, site), 0)
+                    calls[site] = replace(call if turn else call.without_answer(), turn=turn)
 
     def close(self, with_effects: Iterable[int]) -> None:
         """The log is read. The tasks `with_effects` have done more than their results can stand for. So have the
@@ -193,16 +224,13 @@ class CallArchive:
         waits = [logged.caller for task, logged in self._logged.items() if self._table.spec_of(task).wait_name]
         for task in dict.fromkeys((*with_effects, *waits)):
             self.discard(self.paths[task])
-        turns = {(self.paths[logged.caller], logged.site): logged.turn for logged in self._logged.values()}
-        for caller, calls in self.calls.items():
-            for site, call in calls.items() if split_root(caller)[0] in self._renewed else ():
-                turn = turns.get((caller, site), 0)  # Without one, an answer may belong to results that were replaced.
-                calls[site] = replace(call if turn else call.without_answer(), turn=turn)
+        self._update_turns()
         for task, made in reversed(self._made.items()):  # An outer caller overrules the inner ones.
             if task in self._with_instruments and self._table.tasks[task].state is not State.COMPLETED:
                 self.undone.start_afresh(self.paths[task], RELEASED)
             elif self._table.tasks[task].state is State.COMPLETED:
-                self.undone.protect(self.paths[task], made)
+                has_instrument = any(each in self._with_instruments for each in self._with_calling_tasks(task))
+                self.undone.protect(self.paths[task], [] if has_instrument else made)  # A holder repeats all calls.
             elif any(call.may_undo for call in made) or self.undone.has_undone(self.paths[task]):
                 self.undone.start_afresh(self.paths[task])
             elif task in self._undone_by_callees:

@@ -41,7 +41,7 @@ class UndoneCalls:
 
     def has_undone(self, caller: str) -> bool:
         """Whether the task with this path has cleaned up."""
-        return any(call.may_undo for call in self._calls.get(caller, {}).values())
+        return any(call.may_undo or call.lacks_setup for call in self._calls.get(caller, {}).values())
 
     def start_afresh(self, caller: str, reason: str = CLEANED_UP) -> None:
         """Invariant 1."""
@@ -75,9 +75,11 @@ class UndoneCalls:
             )
 
     def protect(self, caller: str, made: list[MadeCall]) -> None:
-        """Invariant 2. The first call needs no earlier one."""
+        """Invariant 2. A single call needs no earlier one, and no later one depends on it."""
         last = max((index for index, call in enumerate(made) if call.may_undo), default=0)
-        enclosed = [call for call in made[1:last] if not call.may_undo]
+        enclosed = [call for call in made[:last] if not call.may_undo]
+        if len(enclosed) == 1 and enclosed[0] is made[0]:
+            return
         calls = self._calls[caller]
         for call in enclosed:
             calls[call.site] = replace(calls[call.site], lacks_setup=True)

@@ -133,8 +133,8 @@ class Call(Struct, frozen=False):
     """Whether a task in or below it has a new result, and not one from before a retry."""
     follows_renewal: bool = False
     """Whether such a call of its caller had ended when it was made."""
-    has_parents: bool = False
-    """Whether it takes the handles of other calls."""
+    parents: tuple[int, ...] = ()
+    """The result tasks of the calls whose handles it takes."""
     made_turn: int = 0
     ended_turn: int = 0
     ended_at: float = 0.0
@@ -180,6 +180,8 @@ class Caller(Struct, frozen=False):
     """Whether a retry has, after a clean-up."""
     has_renewal: bool = False
     """Whether a call with `is_renewed` has ended."""
+    redone: list[str] = field(default_factory=list)
+    """The keys of the calls with `is_renewed` that had a result before the retry."""
 
     def next_turn(self) -> int:
         """Count an event."""
@@ -252,7 +254,7 @@ class TaskCalls:
             label=entry.label,
             survives_cancel=(entry.facts is not None and entry.facts.is_cleanup) or self.survives_cancel(entry.caller),
             attempt=attempt,
-            has_parents=bool(entry.arguments),
+            parents=tuple(entry.arguments.values()),
         )
         if entry.caller not in self.callers and entry.caller in self.of_task:
             self.of_task[entry.caller].callers.append(entry.caller)
@@ -450,6 +452,8 @@ class TaskCalls:
                 if outer.is_renewed:
                     break
                 outer.is_renewed = True
+                if outer.facts is not None and outer.facts.had_result:
+                    self.callers[outer.caller].redone.append(outer.key)
         elif self._may_have_acted(end, spec):
             self._progress.advance(callers, Progress.ATTEMPTED)
 
@@ -458,14 +462,15 @@ class TaskCalls:
         return self._progress.of(self.root_of(task)) is Progress.REPLAYED
 
     def may_see_new_result(self, task: int) -> bool:
-        """Whether a result that this run has made may come before the next call of any task. Other rows of its map,
-        and calls that run beside its own, do not."""
+        """Whether a result that this run has made may come before the next call of any task, or replaces one that a
+        person may have seen. Other rows of its map do not count, nor do unfinished calls that go on beside its own."""
         return self._progress.of(task) >= Progress.RENEWED or any(map(self._follows_renewal, self.calls_above(task)))
 
     def _follows_renewal(self, call: Call) -> bool:
         is_workflow = sum(not self.specs[task].is_builtin for task in call.tasks) > 1
-        has_new_parent = call.has_parents and self.callers[call.caller].has_renewal
-        return call.follows_renewal or has_new_parent or (is_workflow and call.is_renewed)
+        has_new_parent = any(self.of_task[parent].is_renewed for parent in call.parents)
+        is_beside_redone = any(key != call.key for key in self.callers[call.caller].redone)
+        return call.follows_renewal or has_new_parent or is_beside_redone or (is_workflow and call.is_renewed)
 
     def is_replaying(self, task: int) -> bool:
         """See `RetryProgress.is_replaying`, for the root of any task."""

@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 from meshflow.attempts.earlier_calls import REPEAT_ADVICE, UNDONE
 from meshflow.errors import UsageError
-from meshflow.protocol.earlier_calls import EarlierCalls
+from meshflow.protocol.earlier_calls import EarlierCall, EarlierCalls
 
 
 class EarlierOrder:
@@ -19,7 +19,8 @@ class EarlierOrder:
         """The same for the calls that have cleaned up."""
         self.overtaken: list[str] = []
         """The present keys of the calls with this property."""
-        self._has_found_any = False
+        self._is_inside = any(call.lacks_setup for call in self.calls)
+        """Whether a new call would come after, or set up, calls that are kept."""
         self._has_new_calls = False
         self._keys: dict[str, str] = {}
         """The present keys, by the sites."""
@@ -32,14 +33,14 @@ class EarlierOrder:
         ranks = [rank for rank, call in enumerate(self.calls) if call.turn and call.wait is None]
         return sorted(ranks, key=lambda rank: self.calls[rank].turn)
 
-    def lacks_setup(self, site: str) -> bool:
-        """See `EarlierCall`."""
-        return site in self.ranks and self.calls[self.ranks[site]].lacks_setup
+    def call_at(self, site: str) -> EarlierCall | None:
+        """None: a call with this site is new."""
+        return self.calls[self.ranks[site]] if site in self.ranks else None
 
     def left_behind(self) -> list[str]:
-        """The names of the calls with results that were not made again so far, without waits and clean-ups."""
-        calls = [self.calls[rank] for rank in self.results()]
-        return [call.name for call in calls if call.site not in self._keys and not call.may_undo]
+        """The names of the ended calls that were not made again, without waits and clean-ups."""
+        ended = [call for call in self.calls if call.has_ended and call.wait is None and not call.may_undo]
+        return [call.name for call in ended if call.site not in self._keys]
 
     def is_behind(self, has_ended: Callable[[str], bool]) -> bool:
         """Whether the caller has made only earlier calls, and not all that had ended have ended again."""
@@ -61,12 +62,12 @@ class EarlierOrder:
                     f"task {name!r} was called with other arguments before the retry, and has at_most_once or has "
                     f"called such a task; {REPEAT_ADVICE}"
                 )
-            if self._undoing and self._has_found_any and not is_harmless:
+            if self._undoing and self._is_inside and not is_harmless:
                 raise UsageError(f"task {name!r} has a new call: {UNDONE}")
             self._has_new_calls = True
             return None
         self._keys[site] = key
-        self._has_found_any = True
+        self._is_inside = True
         self._undoing.discard(site)
         if self.calls[rank].is_overtaken:
             self.overtaken.append(key)

@@ -31,9 +31,9 @@ class EndedCalls:
         answer = read(CALL, ReadEnds(0))
         self.salt = answer.salt
         stored = read_blob(answer.earlier) if answer.earlier else None
-        self._earlier = EarlierOrder(wire.decode(EarlierCalls, stored) if isinstance(stored, bytes) else EarlierCalls())
+        self.earlier = EarlierOrder(wire.decode(EarlierCalls, stored) if isinstance(stored, bytes) else EarlierCalls())
         self.by_key: dict[str, CallEnd] = {}
-        self.order = [""] * len(self._earlier.calls)
+        self.order = [""] * len(self.earlier.calls)
         """The keys in the order of their first ends. A superseded call keeps its place while it runs again."""
         self.ranks: dict[str, int] = {}
         """The place of each key in `order`."""
@@ -43,7 +43,7 @@ class EndedCalls:
         self._read = read
         self._changed = threading.Condition()
         self._is_reading = False
-        self._unchecked = self._earlier.results()[::-1]
+        self._unchecked = self.earlier.results()[::-1]
         """The ranks of the earlier results for which `kept_wait` has not waited yet."""
         while self._add(answer):
             answer = read(CALL, ReadEnds(self.count))
@@ -60,21 +60,13 @@ class EndedCalls:
     def expect(self, name: str, key: str, site: str, *, is_harmless: bool = False) -> None:
         """The task makes this call. Raises as `EarlierOrder.rank`."""
         with self._changed:
-            if (rank := self._earlier.rank(name, key, site, is_harmless=is_harmless)) is not None:
+            if (rank := self.earlier.rank(name, key, site, is_harmless=is_harmless)) is not None:
                 self.ranks[key], self.order[rank] = rank, key
-
-    def left_behind_by(self, site: str) -> list[str]:
-        """See `EarlierOrder.left_behind`. Empty if this call was made before the retry too."""
-        return [] if site in self._earlier.ranks else self._earlier.left_behind()
-
-    def lacks_setup(self, site: str) -> bool:
-        """See `EarlierCall`."""
-        return self._earlier.lacks_setup(site)
 
     @property
     def is_behind_earlier_run(self) -> bool:
         """Whether the task is still replaying its calls from before a retry."""
-        return self._earlier.is_behind(self._has_ended_by_itself)
+        return self.earlier.is_behind(self._has_ended_by_itself)
 
     def _has_ended_by_itself(self, key: str) -> bool:
         end = self.by_key.get(key)
@@ -83,12 +75,12 @@ class EndedCalls:
     @property
     def overtaken(self) -> Sequence[str]:
         """The keys of the calls whose failures were overtaken before a retry."""
-        return self._earlier.overtaken
+        return self.earlier.overtaken
 
     def kept_wait(self, site: str, after: Sequence[str]) -> ValueWait | None:
         """The answer that this call of `wait_for` has got before a retry. The person has judged the calls in `after`,
         or else all earlier results. This waits for those calls, so that the owner knows whether they were kept."""
-        calls, rank = self._earlier.calls, self._earlier.ranks.get(site)
+        calls, rank = self.earlier.calls, self.earlier.ranks.get(site)
         if rank is None or calls[rank].wait is None:
             return None
         for key in after:

@@ -97,7 +97,8 @@ class TaskCaller:
         self._lock = threading.RLock()
         self._generator_uses = random_streams.UseCounter()
         self._unread: dict[str, None] = {}
-        self._has_waited = False
+        self._has_new_cleanup = False
+        """Whether it has made one that it had not made before a retry."""
         self._unused_waits: dict[str, None] = {}
         """The calls of `wait_for` whose handles were neither read nor passed on."""
         self._unseen_answers: set[str] = set()
@@ -274,8 +275,8 @@ class TaskCaller:
         facts = self._describer.facts(call, role, self._now())
         if role.has_handlers and self._with_effects and not call.is_wait and (blocks := self._checkpoint.blocks):
             facts = replace(facts, own_cleanup=self._own_cleanups.place_in_blocks(blocks))
-        if self._ends.lacks_setup(identity.site):
-            facts = replace(facts, lacks_setup=True)
+        if earlier := self._ends.earlier.call_at(identity.site):
+            facts = replace(facts, lacks_setup=earlier.lacks_setup, had_result=bool(earlier.turn))
         return self._requests.request(call, identity, fingerprints, facts)
 
     def _find_or_start(
@@ -297,10 +298,8 @@ class TaskCaller:
             else:
                 name = end.name
             self._track(key, call)
-            if role.may_undo and self._has_waited and not self._has_undone:
-                for skipped in self._ends.left_behind_by(identity.site)[:1]:  # Another answer may refund what is kept.
-                    self._owner.warn(Note(Topic.SKIPPED_CALL, repr(skipped), skipped))
-            self._has_waited |= call.is_wait and not call.is_sleep
+            if role.may_undo and not call.is_wait and self._ends.earlier.call_at(identity.site) is None:
+                self._has_new_cleanup = True
             self._has_undone |= role.may_undo and not call.is_wait
             if role.has_handlers and not role.is_cleanup:
                 self._guarded.add(key, call.dag.result_task)
@@ -575,6 +574,9 @@ class TaskCaller:
         self.await_cleanups(has_completed=ended.state is State.COMPLETED)
         if self._replay is not None and self._owner.refusal is None:
             self._replay.finish(has_returned=ended.state is State.COMPLETED)
+        if self._has_new_cleanup and self._owner.refusal is None and not self._owner.is_told_to_end:
+            for skipped in self._ends.earlier.left_behind()[:1]:  # Another answer may refund a shipped order.
+                self._owner.warn(Note(Topic.SKIPPED_CALL, repr(skipped), skipped))
         if ended.state is State.COMPLETED:
             self._warn_of_leftovers()
             ended = self._with_kept_calls(ended)
