@@ -92,7 +92,7 @@ def test_the_advice_of_a_refusal_repeats_all_callers_at_once(story):
 
 def test_a_changed_setup_is_refused_before_it_runs(story):
     before = complete(story, PLAIN, LOOP)
-    assert (story.retry('"on"', '"high"'), story.effects) == (State.FAILED, before)
+    assert (story.retry('"on"', '"high"'), story.effects) == (State.ABORTED, before)
     assert (story.retry(), story.effects) == (State.COMPLETED, f"{before} high a1 b1 off")
 
 

@@ -19,8 +19,8 @@ class EarlierOrder:
         """The same for the calls that have cleaned up."""
         self.overtaken: list[str] = []
         """The present keys of the calls with this property."""
-        self._is_inside = any(call.lacks_setup for call in self.calls)
-        """Whether a new call would come after, or set up, calls that are kept."""
+        self._has_found_any = False
+        self._has_enclosed_calls = any(call.lacks_setup for call in self.calls)
         self._has_new_calls = False
         self._keys: dict[str, str] = {}
         """The present keys, by the sites."""
@@ -32,6 +32,12 @@ class EarlierOrder:
         """The ranks of the calls with results, without waits, in the order of their turns."""
         ranks = [rank for rank, call in enumerate(self.calls) if call.turn and call.wait is None]
         return sorted(ranks, key=lambda rank: self.calls[rank].turn)
+
+    @property
+    def is_at_setup(self) -> bool:
+        """Whether a new call would come before kept calls that a clean-up has followed. Its task refuses to run, and
+        not its caller, because the next retry only learns of callers that have made a call."""
+        return self._has_enclosed_calls and not self._has_found_any
 
     def call_at(self, site: str) -> EarlierCall | None:
         """None: a call with this site is new."""
@@ -62,12 +68,12 @@ class EarlierOrder:
                     f"task {name!r} was called with other arguments before the retry, and has at_most_once or has "
                     f"called such a task; {REPEAT_ADVICE}"
                 )
-            if self._undoing and self._is_inside and not is_harmless:
+            if self._undoing and self._has_found_any and not is_harmless:
                 raise UsageError(f"task {name!r} has a new call: {UNDONE}")
             self._has_new_calls = True
             return None
         self._keys[site] = key
-        self._is_inside = True
+        self._has_found_any = True
         self._undoing.discard(site)
         if self.calls[rank].is_overtaken:
             self.overtaken.append(key)

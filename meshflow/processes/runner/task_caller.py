@@ -277,6 +277,8 @@ class TaskCaller:
             facts = replace(facts, own_cleanup=self._own_cleanups.place_in_blocks(blocks))
         if earlier := self._ends.earlier.call_at(identity.site):
             facts = replace(facts, lacks_setup=earlier.lacks_setup, had_result=bool(earlier.turn))
+        elif self._ends.earlier.is_at_setup and not role.may_undo:
+            facts = replace(facts, lacks_setup=True)
         return self._requests.request(call, identity, fingerprints, facts)
 
     def _find_or_start(
