@@ -120,8 +120,7 @@ class CallArchive:
         dag, caller = next(self._dags), self.paths[entry.caller]
         tasks = [each for task in dag.tasks for each in (task, *self._table.instances.get(task, ()))]
         is_wait = len(tasks) == 1 and bool(dag.tasks[dag.result].wait_name)
-        is_workflow = sum(not spec.is_builtin for spec in dag.tasks.values()) > 1
-        logged = _LoggedCall(entry.caller, entry.site, entry.is_cleanup, is_wait, dict.fromkeys(tasks), is_workflow)
+        logged = _LoggedCall(entry.caller, entry.site, entry.is_cleanup, is_wait, dict.fromkeys(tasks), dag.is_workflow)
         logged.turn = self._turn if entry.kept_wait else 0
         self._logged.update(dict.fromkeys(tasks, logged))
         if entry.kept_wait is not None:

@@ -53,6 +53,11 @@ class CalledDag(Struct):
     profiles: dict[str, bytes]
     """By payload; empty: the profile of the caller."""
 
+    @property
+    def is_workflow(self) -> bool:
+        """Whether it has several steps, which may depend on each other."""
+        return sum(not spec.is_builtin for spec in self.tasks.values()) > 1
+
 
 @lru_cache(maxsize=1)
 def decode_spec(encoded: bytes) -> DagSpec:
@@ -129,6 +134,7 @@ class Call(Struct, frozen=False):
     """Of its failed callers. A task that cleans up for the others counts too."""
     is_overtaken: bool = False
     has_wait_below: bool = False
+    is_workflow: bool = False
     is_renewed: bool = False
     """Whether a task in or below it has a new result, and not one from before a retry."""
     follows_renewal: bool = False
@@ -254,6 +260,7 @@ class TaskCalls:
             label=entry.label,
             survives_cancel=(entry.facts is not None and entry.facts.is_cleanup) or self.survives_cancel(entry.caller),
             attempt=attempt,
+            is_workflow=dag.is_workflow,
             parents=tuple(entry.arguments.values()),
         )
         if entry.caller not in self.callers and entry.caller in self.of_task:
@@ -448,14 +455,17 @@ class TaskCalls:
         elif self._is_new_result(end, spec, call):
             is_passive = end.task in self.callers or (end.task in self.specs and bool(spec.wait_name))
             self._progress.advance(callers, Progress.RENEWED if is_passive else Progress.ACTED)
-            for outer in self.calls_above(end.task):
-                if outer.is_renewed:
-                    break
-                outer.is_renewed = True
-                if outer.facts is not None and outer.facts.had_result:
-                    self.callers[outer.caller].redone.append(outer.key)
+            self._note_renewal(end.task)
         elif self._may_have_acted(end, spec):
             self._progress.advance(callers, Progress.ATTEMPTED)
+
+    def _note_renewal(self, task: int) -> None:
+        for call in self.calls_above(task):
+            if call.is_renewed:
+                return
+            call.is_renewed = True
+            if call.facts is not None and call.facts.had_result:
+                self.callers[call.caller].redone.append(call.key)
 
     def has_only_replayed(self, task: int) -> bool:
         """Whether all ended calls below the root of any task have kept their results from before a retry."""
@@ -467,10 +477,9 @@ class TaskCalls:
         return self._progress.of(task) >= Progress.RENEWED or any(map(self._follows_renewal, self.calls_above(task)))
 
     def _follows_renewal(self, call: Call) -> bool:
-        is_workflow = sum(not self.specs[task].is_builtin for task in call.tasks) > 1
         has_new_parent = any(self.of_task[parent].is_renewed for parent in call.parents)
         is_beside_redone = any(key != call.key for key in self.callers[call.caller].redone)
-        return call.follows_renewal or has_new_parent or is_beside_redone or (is_workflow and call.is_renewed)
+        return call.follows_renewal or has_new_parent or is_beside_redone or (call.is_workflow and call.is_renewed)
 
     def is_replaying(self, task: int) -> bool:
         """See `RetryProgress.is_replaying`, for the root of any task."""
