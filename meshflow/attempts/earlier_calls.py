@@ -29,10 +29,10 @@ class _CallKey(Struct):
     input_digest: str
 
     def difference(self, now: "_CallKey") -> str:
-        if not now.code and self.code:
-            return "it cleans up after a repeated call"
-        if self.code and self.code != now.code and now.code.startswith(self.code):  # The rest names its loans.
+        if not self.code:
             return "another run may have used its instrument"
+        if not now.code:
+            return "it cleans up after a repeated call"
         if self.code != now.code:
             return "its code has changed"
         return "" if self.input_digest == now.input_digest else "its inputs have changed"
@@ -46,6 +46,7 @@ class Offer:
         self._attempt = attempt
         self._key = _CallKey(called.code, attempt.input_digest)
         self._earlier = wire.decode(EarlierTask, found) if isinstance(found, bytes) else None
+        self._follows_cleanup = called.lacks_setup
         self._lacks_setup = called.lacks_setup if self._earlier is None else bool(self._earlier.undone_by)
         self.is_requested = self._earlier is not None and self._earlier.is_forced
         """Whether the user wants the task to run again."""
@@ -76,6 +77,8 @@ class Offer:
         if end is None or end.state is not State.COMPLETED or self._attempt.task.has_files:
             return
         name = self._attempt.defined_as
+        if self._follows_cleanup:  # Only a caller comes this far.
+            change += "; its own code has run after its caller's clean-up"
         task_notes.add(Note(Topic.REPEATED_CALLS, f"{name!r} ({change})", name))
 
     def refusal(self) -> AttemptEnd | None:

@@ -20,7 +20,7 @@ class EarlierTask(Struct, tag=210):
     defined_as: str
     """The local name of the task or its map."""
     code: str = ""
-    """The fingerprint with which `end` was made, without the lists of a map."""
+    """The fingerprint with which `end` was made, without the lists of a map. Empty: that was with an instrument."""
     end: TaskEnded | None = None
     """None: it has no result that can stand for all its work."""
     is_unrepeatable: bool = False

@@ -90,6 +90,12 @@ def test_the_advice_of_a_refusal_repeats_all_callers_at_once(story):
     )
 
 
+def test_an_edited_caller_with_effects_of_its_own_is_reported(story):
+    complete(story, PLAIN, LOOP)
+    assert story.retry(PLAIN, f"{PLAIN} + 1") is State.COMPLETED
+    assert "'measure' (its code has changed; its own code has run after its caller's clean-up)" in story.warnings
+
+
 def test_a_changed_setup_is_refused_before_it_runs(story):
     before = complete(story, PLAIN, LOOP)
     assert (story.retry('"on"', '"high"'), story.effects) == (State.ABORTED, before)
@@ -106,12 +112,17 @@ def test_a_refusal_ends_after_the_cleanup_has_left_its_finally_clause(story):
     assert (story.retry(), story.effects) == (State.COMPLETED, f"{before} {before}")
 
 
-def test_the_holder_of_an_instrument_repeats_all_calls_at_once(story):
+@pytest.mark.parametrize(
+    ("old", "new", "more"),
+    [("return 1", "return 2", ""), ('"ab"', '"abc"', " open c1 close")],
+)
+def test_the_holder_of_an_instrument_repeats_all_calls_at_once(story, old, new, more):
     story.mesh.equip(story.worker, Capacity(offers=(("stage", 1),)), Instruments())
     before = complete(
         story, WITH_SHUTTER, LOOP, SESSION.replace("@task\ndef root", "@task(needs={{'stage': 1}})\ndef root")
     )
-    assert (story.retry("return 1", "return 2"), story.effects) == (State.COMPLETED, f"{before} {before}")
+    assert story.retry(old, new) is State.COMPLETED
+    assert story.effects == f"{before} {before.replace(' off', more + ' off')}"
     assert "'act' (another run may have used its instrument)" in story.warnings
 
 

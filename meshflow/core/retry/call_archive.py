@@ -227,9 +227,10 @@ class CallArchive:
         for task, made in reversed(self._made.items()):  # An outer caller overrules the inner ones.
             if task in self._with_instruments and self._table.tasks[task].state is not State.COMPLETED:
                 self.undone.start_afresh(self.paths[task], RELEASED)
+            elif task in self._with_instruments:
+                self.undone.release(self.paths[task])
             elif self._table.tasks[task].state is State.COMPLETED:
-                has_instrument = any(each in self._with_instruments for each in self._with_calling_tasks(task))
-                self.undone.protect(self.paths[task], [] if has_instrument else made)  # A holder repeats all calls.
+                self.undone.protect(self.paths[task], made)
             elif any(call.may_undo for call in made) or self.undone.has_undone(self.paths[task]):
                 self.undone.start_afresh(self.paths[task])
             elif task in self._undone_by_callees:

@@ -4,7 +4,7 @@ Invariants:
 1. A caller that has cleaned up or held an instrument, and has not completed, starts afresh: no call below it is kept.
    So does one whose failed call may have undone earlier calls (`core/run/caught_failures.py`).
 2. If it has completed, its calls are kept, but those before its last clean-up cannot run again alone, and no new task
-   can run in or below them.
+   can run in or below them. If it has held an instrument, it repeats all its calls whenever it runs again.
 """
 
 from collections.abc import Iterable, Iterator
@@ -87,6 +87,13 @@ class UndoneCalls:
         for path in self._with_descendants(paths):
             if path not in self._calls:
                 self._tasks[path] = replace(self._tasks[path], undone_by=caller)
+
+    def release(self, caller: str) -> None:
+        """Invariant 2, for a holder. The ends stay, so that the run can name the calls that it repeats."""
+        for path in [caller, *self._with_descendants(self._children.get(caller, ()))]:
+            self._forget_calls(path)
+            if path != caller:
+                self._tasks[path] = replace(self._tasks[path], code="", undone_by="")
 
     def _with_descendants(self, paths: Iterable[str]) -> Iterator[str]:
         worklist = [*paths]
