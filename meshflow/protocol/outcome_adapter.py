@@ -96,6 +96,10 @@ _NOTE_STARTS = {
     Topic.SKIPPED_CALL: "note: a retry has taken another path than the failed attempt, which had called ",
     Topic.FAILED_CLEANUP: "note: a clean-up has failed: ",
     Topic.EARLY_CLEANUP: "note: a clean-up has not waited for calls of its block: ",
+    Topic.OVERLAPPING_CLEANUP: "note: a clean-up may have begun before these cancelled tasks had ended: ",
+    Topic.KILLED_CLEANUP: (
+        "note: called tasks were killed, because they have not ended in time after a cancellation or timeout: "
+    ),
     Topic.OWN_CLEANUP: "note: a task may have cleaned up in its own code, at ",
     Topic.BLOCKED_CLEANUP: "note: a deadlock has kept these tasks from cleaning up: ",
 }
