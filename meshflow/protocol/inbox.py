@@ -7,6 +7,8 @@ from meshflow.protocol.structs import Struct
 
 _ID_PREFIX = "w"
 """No context begins with it, and no parser takes such an ID for a number."""
+USED_BEFORE_RETRY = "-"
+"""The context of a value that a retry has copied only for its key. No wait has this context."""
 
 
 class SentValue(Struct, tag=175):
@@ -28,6 +30,11 @@ class SentValue(Struct, tag=175):
     def wait_id(self) -> str:
         """The only wait that may get the value; empty: it was sent by name."""
         return self.context if self.context.startswith(_ID_PREFIX) else ""
+
+    @property
+    def is_used_before_retry(self) -> bool:
+        """Whether it only keeps its key from being used again."""
+        return self.context == USED_BEFORE_RETRY
 
 
 class ValueWait(Struct, tag=176):

@@ -35,7 +35,7 @@ from meshflow.core.retry.history import History
 from meshflow.core.retry.ledger import Differences, Ledger, RecordedAttempt, Tree
 from meshflow.core.retry.reuse import PreviousDag
 from meshflow.core.retry.selection import OldDag, Selection
-from meshflow.core.retry.sent_values import ASKED_AGAIN, outdated_waits, repeated_values, unused_values
+from meshflow.core.retry.sent_values import ASKED_AGAIN, outdated_waits, repeated_values, unused_values, used_keys
 from meshflow.core.run.dagrun import DagRun
 from meshflow.core.run.notes import WORDINGS
 from meshflow.core.run.provenance import instant
@@ -362,7 +362,8 @@ class Retry:
             inbox += batches
         unused, dropped = unused_values(inbox, self._dags.values())
         asks_again = self._is_forcing or any(offers.has_fresh_start for _, offers in self._call_offers())
-        self._inbox = unused if asks_again else [*repeated_values(inbox, self._dags.values()), *unused]
+        repeated = [] if asks_again else repeated_values(inbox, self._dags.values())
+        self._inbox = [*repeated, *used_keys(inbox, self._dags.values()), *unused]
         return dropped
 
     def _read_run(self) -> Steps[tuple[list[DagStarted], dict[str, DagEnded], dict[RunId, list[int]]]]:

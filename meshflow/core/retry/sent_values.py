@@ -9,6 +9,7 @@ import math
 from collections.abc import Collection, Sequence
 
 from meshflow.core.retry.selection import OldDag
+from meshflow.protocol.inbox import USED_BEFORE_RETRY
 from meshflow.protocol.noted_adapter import (
     as_noted,
     sent_value,
@@ -42,10 +43,25 @@ def outdated_waits(dag: OldDag) -> list[int]:
     return [task for task in waits if dag.keeps(task) and _position(dag, task) > first]
 
 
+def _used_seqs(inbox: Sequence[Batch], dags: Collection[OldDag]) -> dict[int, None]:
+    """The positions of the values that tasks have got."""
+    tasks = [task for dag in dags for task in dag.history.table.tasks] if inbox else []
+    return {task.wait.seq: None for task in tasks if task.wait and task.state in (State.COMPLETED, State.FAILED)}
+
+
+def used_keys(inbox: Sequence[Batch], dags: Collection[OldDag]) -> list[Batch]:
+    """The values with keys that tasks have got in this run or before. No wait gets them again."""
+    used = _used_seqs(inbox, dags)
+    return [
+        replace(batch, entries=(as_noted(replace(value, context=USED_BEFORE_RETRY)),))
+        for batch, value in with_values(inbox)
+        if value.key and (batch.seq in used or value.is_used_before_retry)
+    ]
+
+
 def unused_values(inbox: Sequence[Batch], dags: Collection[OldDag]) -> tuple[list[Batch], list[str]]:
     """The values that no task has got and that the new run gets, and a sentence for each name of the dropped ones."""
-    tasks = [task for dag in dags for task in dag.history.table.tasks] if inbox else []
-    used = {task.wait.seq: None for task in tasks if task.wait and task.state in (State.COMPLETED, State.FAILED)}
+    used = _used_seqs(inbox, dags)
     unused = [(batch, value) for batch, value in with_values(inbox) if batch.seq not in used]
     addressed = {value.name: None for _, value in unused if value.wait_id}
     notes = [
@@ -62,7 +78,11 @@ def unused_values(inbox: Sequence[Batch], dags: Collection[OldDag]) -> tuple[lis
 def repeated_values(inbox: Sequence[Batch], dags: Collection[OldDag]) -> list[Batch]:
     """The values that called waits have got in this run or before, with their contexts. A context lacks the results of
     the dag's own tasks, so there are no values if one of these is made again."""
-    contexts = {value.context: batch.seq for batch, value in with_values(inbox) if not value.wait_id}
+    contexts = {
+        value.context: batch.seq
+        for batch, value in with_values(inbox)
+        if not value.wait_id and not value.is_used_before_retry
+    }
     for dag in dags if inbox else ():
         callers = {task.caller: None for task in dag.history.table.tasks}
         parents = {edge.parent: None for edge in dag.old_spec.edges}

@@ -112,11 +112,18 @@ def _repeat(run: "RunHandle", lookup: WaitLookup, findings: Findings, sent: Sent
         }
     type_name = types.pop() if len(types) == 1 else ""
     value = unpack_value(earlier, type_name)
-    is_same = (sent.name, sent.wait_id) == (earlier.name, earlier.wait_id)
+    if earlier.is_used_before_retry:  # The waits of a retry have new IDs.
+        is_same_wait = not (sent.wait_id and any(each.open_count for each in findings.waits.values()))
+    else:
+        is_same_wait = sent.wait_id == earlier.wait_id
+    is_same = is_same_wait and sent.name == earlier.name
     if not is_same or (sent.text != earlier.text and unpack_value(sent, type_name) != value):
         raise UsageError(
             f"the key {sent.key!r} was used for {earlier.name} = {value!r:.80}; another value or wait needs another key"
         )
+    if earlier.is_used_before_retry:
+        warning = f"the key {sent.key!r} was used before the retry; to answer another wait, use another key"
+        return Delivery(value, warning, is_repeat=True)
     if sent.wait_id:
         _has_arrived(_find(run, findings, sent), seq)
     return Delivery(value, "", is_repeat=True)
