@@ -29,6 +29,8 @@ class CallFacts(Struct, tag=240):
     """As in `EarlierCall`."""
     had_result: bool = False
     """Whether the call has completed before a retry."""
+    follows_new_call: bool = False
+    """Whether a wait below it was answered before a retry, and the caller has now made a new call of another task."""
 
 
 class PastCall(Struct, tag=241):

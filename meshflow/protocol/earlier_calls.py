@@ -52,6 +52,8 @@ class EarlierCall(Struct, tag=211):
     """As in `CallFacts` and `core/run/caught_failures.py`. Both are False if its caller starts afresh."""
     lacks_setup: bool = False
     """Whether its completed caller has cleaned up after it, which may have undone the calls around it."""
+    answer_turn: int = 0
+    """The `turn` of the last answer to a wait below it; 0: there is none."""
 
     def without_answer(self) -> "EarlierCall":
         """The call, for which a person is asked again if it is a wait."""

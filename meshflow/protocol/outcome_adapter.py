@@ -101,6 +101,7 @@ _NOTE_STARTS = {
         "note: called tasks were killed, because they have not ended in time after a cancellation or timeout: "
     ),
     Topic.OWN_CLEANUP: "note: a task may have cleaned up in its own code, at ",
+    Topic.OWN_SETUP: "note: a retry may have repeated a set-up without its clean-up, at ",
     Topic.BLOCKED_CLEANUP: "note: a deadlock has kept these tasks from cleaning up: ",
 }
 _ANY_NOTE_START = tuple(_NOTE_STARTS.values())

@@ -154,6 +154,7 @@ class Topic(Enum):
     OVERLAPPING_CLEANUP = "overlapping_cleanup"
     KILLED_CLEANUP = "killed_cleanup"
     OWN_CLEANUP = "own_cleanup"
+    OWN_SETUP = "own_setup"
     REPEATED = "repeated"
     OVERRIDDEN = "overridden"
     TWICE = "twice"

@@ -140,6 +140,8 @@ class CallEnd(Struct, tag=197):
     """With `files`: whether none of these calls has `at_most_once`."""
     has_too_many_files: bool = False
     """Whether `files` is left out for its size."""
+    is_kept: bool = False
+    """Whether it has a result from before a retry."""
 
 
 class CallEnds(Struct, tag=198):

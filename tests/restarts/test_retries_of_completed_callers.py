@@ -205,3 +205,61 @@ def test_another_answer_after_a_new_draft_names_the_calls_that_it_leaves_behind(
     assert story.finish(ok1=False) is State.COMPLETED
     assert story.effects.endswith("ship1 refund1")
     assert "has taken another path" in story.warnings
+
+
+OWN_SETUP = """
+def switch_on(folder):
+    Path(folder, "lamp").touch()
+
+@contextlib.contextmanager
+def lit(folder):
+    switch_on(folder)
+    try:
+        yield
+    finally:
+        act(folder, "off").result()
+
+class Lamp:
+    def __init__(self, folder):
+        self.folder = folder
+
+    def __enter__(self):
+        switch_on(self.folder)
+
+    def __exit__(self, *error):
+        act(self.folder, "off").result()
+
+@task
+def root(folder, x):
+    {block}
+    return 1
+"""
+TRY = "\n    try: act(folder, 'expose').result()\n    finally: act(folder, 'off').result()"
+
+
+@pytest.mark.parametrize(
+    ("block", "is_reported"),
+    [
+        ("Path(folder, 'lamp').touch()" + TRY, True),
+        ("switch_on(folder)" + TRY, True),
+        ("try: switch_on(folder); act(folder, 'expose').result()\n    finally: act(folder, 'off').result()", True),
+        ("with lit(folder): act(folder, 'expose').result()", True),
+        ("with Lamp(folder): act(folder, 'expose').result()", True),
+        ("print('starting'); act(folder, 'on')" + TRY, False),
+        ("act(folder, 'on').result()" + TRY + "\n    switch_on(folder)", False),
+        ("with locked(folder): act(folder, 'expose').result()", False),
+    ],
+)
+def test_a_setup_without_a_call_is_reported_if_its_cleanup_is_kept(story, block, is_reported):
+    story.start(OWN_SETUP.format(block=block))
+    assert (story.finish(), "set-up" in story.warnings) == (State.COMPLETED, False)
+    before = story.effects
+    assert (story.retry("return 1", "return 2"), story.effects) == (State.COMPLETED, before)
+    assert ("may have repeated a set-up" in story.warnings) == is_reported
+
+
+def test_a_setup_without_a_call_is_not_reported_if_its_cleanup_repeats(story):
+    story.start(OWN_SETUP.format(block="switch_on(folder)" + TRY))
+    assert story.finish() is State.COMPLETED
+    assert (story.retry(again=["root"]), story.effects) == (State.COMPLETED, "expose off expose off")
+    assert "set-up" not in story.warnings

@@ -45,6 +45,7 @@ class _LoggedCall(Struct, frozen=False):
     open: dict[int, None]
     is_workflow: bool
     turn: int = 0
+    answer_turn: int = 0
     is_renewed: bool = False
     """Whether a task in or below it has made a new result."""
 
@@ -187,7 +188,13 @@ class CallArchive:
         if logged.is_wait and row.state is State.COMPLETED and row.task in self._waits:
             call = replace(call, wait=replace(self._waits[row.task], seq=-1))
             self._note_renewal(row.task)
+        if logged.is_wait and row.state is State.COMPLETED and self._table.spec_of(row.task).takes_value:
+            self._note_answer(logged)
         calls[logged.site] = replace(call, has_ended=True)
+
+    def _note_answer(self, wait: _LoggedCall) -> None:
+        for outer in filter(None, map(self._logged.get, self._with_calling_tasks(wait.caller))):
+            outer.answer_turn = max(outer.answer_turn, wait.turn)
 
     def _with_calling_tasks(self, task: int) -> Iterator[int]:
         """Any task of the log and its callers, from the nearest."""
@@ -205,14 +212,20 @@ class CallArchive:
     def _update_turns(self) -> None:
         """An answer that this run has not reached may belong to results that were replaced, by calls of any caller
         above it. A single task or map that has not completed replaces nothing that others have seen."""
-        turns = {(self.paths[logged.caller], logged.site): logged.turn for logged in self._logged.values()}
+        by_site = {(self.paths[logged.caller], logged.site): logged for logged in self._logged.values()}
         replacing = [each for each in self._logged.values() if each.is_renewed and (each.turn or each.is_workflow)]
         renewed = {self.paths[logged.caller]: None for logged in replacing}
         for caller, calls in self.calls.items():
-            if caller in renewed or any(task.caller in renewed for task in self.with_callers(caller)):
-                for site, call in calls.items():
-                    turn = turns.get((caller, site), 0)
-                    calls[site] = replace(call if turn else call.without_answer(), turn=turn)
+            has_new_turns = caller in renewed or any(task.caller in renewed for task in self.with_callers(caller))
+            next_turn = max((call.turn for call in calls.values()), default=0) + 1
+            for site, call in calls.items():
+                logged = by_site.get((caller, site))
+                turn = 0 if logged is None else logged.turn
+                answer_turn = 0 if logged is None else logged.answer_turn
+                if has_new_turns:
+                    calls[site] = replace(call if turn else call.without_answer(), turn=turn, answer_turn=answer_turn)
+                elif answer_turn and logged is not None and logged.is_renewed:
+                    calls[site] = replace(call, answer_turn=next_turn)
 
     def close(self, with_effects: Iterable[int]) -> None:
         """The log is read. The tasks `with_effects` have done more than their results can stand for. So have the

@@ -100,6 +100,10 @@ WORDINGS = {
         "a task may have cleaned up in its own code, at ",
         "retries and restarts keep its finished calls, so if this undoes one of them, move it into a called task",
     ),
+    Topic.OWN_SETUP: Wording(
+        "a retry has kept a finished clean-up, but may have repeated a set-up in the task's own code, at ",
+        "if so, clean up by hand, and move the set-up into a called task",
+    ),
     Topic.BLOCKED_CLEANUP: Wording("a deadlock has kept these tasks from cleaning up: ", "do their work by hand"),
     Topic.EXCLUDED: Wording(
         "tasks have run although an Action has excluded them: ",

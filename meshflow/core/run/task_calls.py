@@ -138,7 +138,9 @@ class Call(Struct, frozen=False):
     is_renewed: bool = False
     """Whether a task in or below it has a new result, and not one from before a retry."""
     follows_renewal: bool = False
-    """Whether such a call of its caller had ended when it was made."""
+    """Whether such a call of its caller had ended when it was made, or was sure to come."""
+    is_kept: bool = False
+    """Whether one of its tasks has a result from before a retry."""
     parents: tuple[int, ...] = ()
     """The result tasks of the calls whose handles it takes."""
     made_turn: int = 0
@@ -271,7 +273,7 @@ class TaskCalls:
         caller.by_key[call.key] = caller.open[call.key] = call
         caller.made.append(call)
         call.made_turn = caller.next_turn()
-        call.follows_renewal = caller.has_renewal
+        call.follows_renewal = caller.has_renewal or (call.facts is not None and call.facts.follows_new_call)
         self._attach(call)
         if any(task.takes_value for task in dag.tasks.values()):
             for outer in self.calls_above(call.caller):
@@ -448,6 +450,7 @@ class TaskCalls:
         callers = (outer.caller for outer in self.calls_above(end.task))
         if end.facts is not None and end.facts.cause is Cause.REUSED:
             self._progress.note_kept_call(call.root)
+            call.is_kept = True
         if end.state is State.ABORTED and read_outcome(end).cause is Cause.DECLINED:
             refused = dict.fromkeys(callers if self.is_replaying(end.task) else ())
             self.refused |= refused

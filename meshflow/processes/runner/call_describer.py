@@ -5,7 +5,7 @@ import time
 from collections.abc import Iterator
 from functools import cached_property
 from itertools import islice
-from types import CodeType
+from types import CodeType, FunctionType
 
 from meshflow.dependencies.observer import observer
 from meshflow.fingerprints.digest import digest_of
@@ -39,9 +39,14 @@ class CallDescriber:
         self._reported_count = 0
 
     @cached_property
+    def own_functions(self) -> list[FunctionType]:
+        """Those that the task may run in its own process."""
+        return [*own_functions(self._task)]
+
+    @cached_property
     def own_code(self) -> list[CodeType]:
-        """Of the functions that the task may run in its own process."""
-        return [function.__code__ for function in own_functions(self._task)]
+        """Of these functions."""
+        return [function.__code__ for function in self.own_functions]
 
     @cached_property
     def _has_handlers(self) -> bool:

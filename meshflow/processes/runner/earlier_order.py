@@ -1,5 +1,6 @@
 """In the process of a caller: the calls that it has made before a retry (`core/retry/call_offers.py`)."""
 
+import heapq
 from collections.abc import Callable
 
 from meshflow.attempts.earlier_calls import REPEAT_ADVICE, UNDONE
@@ -22,6 +23,10 @@ class EarlierOrder:
         self._has_found_any = False
         self._has_enclosed_calls = any(call.lacks_setup for call in self.calls)
         self._has_new_calls = False
+        self._new_names: set[str] = set()
+        """Those of the new calls that neither wait nor clean up."""
+        self._results: dict[str, list[tuple[int, str]]] = {}
+        """By their names, heaps of the turns and present keys of the calls that had results."""
         self._keys: dict[str, str] = {}
         """The present keys, by the sites."""
         for call in self.calls:
@@ -42,6 +47,22 @@ class EarlierOrder:
     def call_at(self, site: str) -> EarlierCall | None:
         """None: a call with this site is new."""
         return self.calls[self.ranks[site]] if site in self.ranks else None
+
+    def follows_new_call(self, call: EarlierCall) -> bool:
+        """As in `CallFacts`."""
+        return bool(call.answer_turn) and any(name != call.name for name in self._new_names)
+
+    def take_judged(self, site: str) -> list[str]:
+        """The keys of the calls so far whose results existed when a wait below this call was answered, each only once.
+        Calls of the same task do not count: like the rows of a map, they have their own subjects."""
+        call = self.call_at(site)
+        if call is None or not call.answer_turn:
+            return []
+        keys: list[str] = []
+        for name, results in self._results.items():
+            while name != call.name and results and results[0][0] < call.answer_turn:
+                keys.append(heapq.heappop(results)[1])
+        return keys
 
     def left_behind(self) -> list[str]:
         """The names of the ended calls that were not made again, without waits and clean-ups."""
@@ -71,11 +92,16 @@ class EarlierOrder:
             if self._undoing and self._has_found_any and not is_harmless:
                 raise UsageError(f"task {name!r} has a new call: {UNDONE}")
             self._has_new_calls = True
+            if not is_harmless:
+                self._new_names.add(name)
             return None
+        earlier = self.calls[rank]
+        if earlier.has_ended and earlier.turn and earlier.wait is None:
+            heapq.heappush(self._results.setdefault(name, []), (earlier.turn, key))
         self._keys[site] = key
         self._has_found_any = True
         self._undoing.discard(site)
-        if self.calls[rank].is_overtaken:
+        if earlier.is_overtaken:
             self.overtaken.append(key)
         self._unrepeatable.get(name, set()).discard(site)
-        return rank if self.calls[rank].keeps_place(key) else None
+        return rank if earlier.keeps_place(key) else None

@@ -1,7 +1,7 @@
 """Finds clean-up that a task may have done in its own code, as in `finally: shutter.close()`.
 
 Only a call tells the owner that earlier calls may be undone. So a retry or restart keeps them here, and the run must
-warn.
+warn. So it must of a set-up in that code, which repeats although a retry keeps the clean-up call.
 """
 
 import dis
@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from functools import cache, lru_cache
 from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
 from itertools import chain, dropwhile, pairwise
-from types import CodeType
+from types import CodeType, FunctionType
 
 from meshflow.interpreter import byte_code
 from meshflow.interpreter.loaded_modules import is_installed
@@ -20,6 +20,7 @@ from meshflow.tasks.callees import functions_in, names_of_callees
 
 _CLOSERS = frozenset(("ExitStack", "AsyncExitStack", "closing", "aclosing"))
 """Other context managers of libraries only undo their own start."""
+_ENTRIES = frozenset(("__enter__", "__aenter__"))
 _EXITS = frozenset(("__exit__", "__aexit__"))
 
 _CONTAINER_METHODS = ("append", "extend", "add", "update", "setdefault", "sort", "pop")
@@ -53,6 +54,7 @@ class OwnCleanups:
         while new := {each.co_name for each in self._codes if each.co_name not in self._acting and self._acts(each)}:
             self._acting |= new
         self._place_in_block = cache(self._find_in_block)
+        self._place_before = cache(self._find_before)
         self._has_acting_exit = not _EXITS.isdisjoint(self._acting) or any(map(self._acts_after_yield, self._codes))
 
     def place(self, error: BaseException, checkpoint: Checkpoint, *, has_entered_by_call: bool) -> str:
@@ -81,6 +83,21 @@ class OwnCleanups:
     def place_in_blocks(self, blocks: Iterable[Block]) -> str:
         """The same for the ends of these blocks."""
         return next(filter(None, map(self._place_in_block, blocks)), "")
+
+    def place_of_setup(self, cleanup: Checkpoint) -> str:
+        """That of a side effect on the way to this clean-up call; empty: there is none."""
+        return next(filter(None, map(self._place_before, reversed(cleanup.stack))), "")
+
+    def _find_before(self, position: Position) -> str:
+        if not _is_own(position):
+            return ""
+        flow = ControlFlow(position.code)
+        found = [*self._actions(position.code, flow, range(flow.index_at(position.offset)))]
+        for code in self._codes if position.code.co_name in _EXITS else ():
+            if code.co_name in _ENTRIES:
+                entry = ControlFlow(code)
+                found += self._actions(code, entry, range(len(entry.steps)))
+        return _first_place(found)
 
     def _find_in_block(self, block: Block) -> str:
         flow = ControlFlow(block.code)
@@ -200,11 +217,20 @@ def own_cleanups(own_code: tuple[CodeType, ...], callees: frozenset[str] = froze
     return OwnCleanups(own_code, callees)
 
 
+def setups_before(cleanups: Iterable[Checkpoint], functions: Sequence[FunctionType]) -> list[str]:
+    """See `OwnCleanups.place_of_setup`. The task may run these functions in its own process."""
+    places = map(_analysis_of(functions).place_of_setup, cleanups)
+    return [*dict.fromkeys(filter(None, places))]
+
+
 def cleanup_in_callee(function: object) -> str:
     """Where the task with this function may clean up without a call if it does not complete; empty: nowhere."""
-    functions = [*functions_in([function])]
+    return _analysis_of([*functions_in([function])]).place_on_any_failure()
+
+
+def _analysis_of(functions: Sequence[FunctionType]) -> OwnCleanups:
     callees = frozenset(name for each in functions for name in names_of_callees(each))
-    return own_cleanups(tuple(each.__code__ for each in functions), callees).place_on_any_failure()
+    return own_cleanups(tuple(each.__code__ for each in functions), callees)
 
 
 def _first_place(found: Iterable[_Found]) -> str:

@@ -38,6 +38,7 @@ from meshflow.processes.runner.elapsed_time import condition_on_elapsed_time, us
 from meshflow.processes.runner.ended_calls import EndedCalls
 from meshflow.processes.runner.guarded_calls import GuardedCalls
 from meshflow.processes.runner.owner_channel import CallClient, CallsRefused, OwnerChannel, RunStopping
+from meshflow.processes.runner.retried_cleanups import RetriedCleanups
 from meshflow.protocol.outcomes import Cause, Note, Outcome, Topic
 from meshflow.protocol.records import State, Value
 from meshflow.protocol.requests import GetBlob
@@ -97,8 +98,6 @@ class TaskCaller:
         self._lock = threading.RLock()
         self._generator_uses = random_streams.UseCounter()
         self._unread: dict[str, None] = {}
-        self._has_new_cleanup = False
-        """Whether it has made one that it had not made before a retry."""
         self._unused_waits: dict[str, None] = {}
         """The calls of `wait_for` whose handles were neither read nor passed on."""
         self._unseen_answers: set[str] = set()
@@ -120,6 +119,7 @@ class TaskCaller:
         self._awaited_keys: set[str] = set()
         self._forwarded = ""
         self._describer = CallDescriber(task)
+        self._retried_cleanups = RetriedCleanups(self._ends, self._describer)
         self._task_code = code_of(task)
         self._deferred = DeferredCalls()
         self._library_deadline = ""
@@ -276,7 +276,12 @@ class TaskCaller:
         if role.has_handlers and self._with_effects and not call.is_wait and (blocks := self._checkpoint.blocks):
             facts = replace(facts, own_cleanup=self._own_cleanups.place_in_blocks(blocks))
         if earlier := self._ends.earlier.call_at(identity.site):
-            facts = replace(facts, lacks_setup=earlier.lacks_setup, had_result=bool(earlier.turn))
+            facts = replace(
+                facts,
+                lacks_setup=earlier.lacks_setup,
+                had_result=bool(earlier.turn),
+                follows_new_call=self._ends.earlier.follows_new_call(earlier),
+            )
         elif self._ends.earlier.is_at_setup and not role.may_undo:
             facts = replace(facts, lacks_setup=True)
         return self._requests.request(call, identity, fingerprints, facts)
@@ -300,9 +305,9 @@ class TaskCaller:
             else:
                 name = end.name
             self._track(key, call)
-            if role.may_undo and not call.is_wait and self._ends.earlier.call_at(identity.site) is None:
-                self._has_new_cleanup = True
-            self._has_undone |= role.may_undo and not call.is_wait
+            if role.may_undo and not call.is_wait:
+                self._has_undone = True
+                self._retried_cleanups.add(key, identity.site)
             if role.has_handlers and not role.is_cleanup:
                 self._guarded.add(key, call.dag.result_task)
         if role.has_handlers and not role.is_cleanup and is_last_call_of(self._task_code):
@@ -347,6 +352,8 @@ class TaskCaller:
         return name
 
     def _start(self, call: WiredCall, request: StartCall, data: run_data.RunData) -> str:
+        for key in self._ends.earlier.take_judged(request.site):  # The owner must know whether these are kept.
+            self._ends.first([key])
         if kept_wait := self._ends.kept_wait(request.site, [*request.arguments.values()]):
             request = replace(request, kept_wait=kept_wait)
         name = self._owner.start(call.dag.result_task, request, data)
@@ -576,9 +583,7 @@ class TaskCaller:
         self.await_cleanups(has_completed=ended.state is State.COMPLETED)
         if self._replay is not None and self._owner.refusal is None:
             self._replay.finish(has_returned=ended.state is State.COMPLETED)
-        if self._has_new_cleanup and self._owner.refusal is None and not self._owner.is_told_to_end:
-            for skipped in self._ends.earlier.left_behind()[:1]:  # Another answer may refund a shipped order.
-                self._owner.warn(Note(Topic.SKIPPED_CALL, repr(skipped), skipped))
+        self._warn_of_retried_cleanups()
         if ended.state is State.COMPLETED:
             self._warn_of_leftovers()
             ended = self._with_kept_calls(ended)
@@ -607,6 +612,14 @@ class TaskCaller:
         more = f" and {len(names) - 1} more" if len(names) > 1 else ""
         summary = f"its retry has not repeated {next(iter(names))!r}{more}"
         return replace(ended, outcome=ended.outcome.with_summary(summary))
+
+    def _warn_of_retried_cleanups(self) -> None:
+        with _unobserved():
+            notes = self._retried_cleanups.repeated_setups()
+        if self._owner.refusal is None and not self._owner.is_told_to_end:
+            notes += self._retried_cleanups.skipped_calls()
+        for note in notes:
+            self._owner.warn(note)
 
     def _warn_of_leftovers(self) -> None:
         overtaken = [*self._ends.overtaken, *(self._replay.overtaken if self._replay else ())]
