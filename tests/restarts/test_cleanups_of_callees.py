@@ -357,3 +357,39 @@ def test_the_cleanup_of_a_cancelled_workflow_may_overlap_its_running_task(story)
     story.mesh.work_until(lambda: story.effects == "hang")
     assert story.finish(go=1) is State.COMPLETED
     assert "may have begun before these cancelled tasks had ended: 'hang'" in story.warnings
+
+
+SLOW_TO_END = """
+@task
+def expose(folder, *, context):
+    try:
+        write(folder, context, "expose")
+        time.sleep(1e6)
+    finally:
+        write(folder, context, "ending")
+        while not Path(folder, "ended").exists():
+            time.sleep(0.01)
+
+@task
+def root(folder, x):
+    try:
+        call = expose(folder)
+        wait_for("go").result()
+        call.cancel()
+    finally:
+        act(folder, "close").result()
+"""
+
+
+def test_a_new_owner_reports_a_cancelled_task_that_still_runs(story):
+    [owner] = story.mesh.cores.keys() - {story.worker}
+    story.start(SLOW_TO_END)
+    story.mesh.work_until(lambda: story.effects == "expose")
+    story.run.send("go", True)
+    story.mesh.work_until(lambda: story.effects == "expose ending")
+    story.mesh.kill(owner)
+    story.mesh.start("workflow", "dag")
+    story.mesh.work_until(lambda: "close" in story.effects)
+    (story.ledger.folder / "ended").touch()
+    assert story.finish() is State.COMPLETED
+    assert "may have begun before these cancelled tasks had ended: 'expose'" in story.warnings
