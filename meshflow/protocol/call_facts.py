@@ -29,8 +29,10 @@ class CallFacts(Struct, tag=240):
     """As in `EarlierCall`."""
     had_result: bool = False
     """Whether the call has completed before a retry."""
-    follows_new_call: bool = False
-    """Whether a wait below it was answered before a retry, and the caller has now made a new call of another task."""
+    earlier_turn: int = 0
+    answer_turn: int = 0
+    is_added: bool = False
+    """Its `turn`, `answer_turn` and `is_added` in `EarlierCall`. A call that is new in this retry is added too."""
 
 
 class PastCall(Struct, tag=241):

@@ -6,6 +6,7 @@ import pytest
 
 from meshflow.errors import UsageError
 from meshflow.protocol.records import State
+from meshflow.views.references import NotFound
 from tests.restarts.programs import open_tasks
 
 INVOICES = """
@@ -102,7 +103,10 @@ def publish(story, reviewer):
     story.start(REVIEW.replace("REVIEWER", reviewer))
     story.reach("draft")
     story.mesh.work_until(lambda: "draft" not in open_tasks(story.run))
+    assert questions(story) == ["the draft"]
+    [wait] = story.run.waits()
     assert story.finish(ok=True) is State.COMPLETED
+    return wait.id
 
 
 @pytest.mark.parametrize("reviewer", ["review", "department"])
@@ -137,3 +141,91 @@ def test_a_result_that_has_come_after_the_answer_does_not_hold_up_the_question(s
     story.reach("draft")
     story.mesh.work_until(lambda: story.run.waits() and "review" not in open_tasks(story.run))
     assert (story.finish(go=True), story.effects) == (State.COMPLETED, "text1")
+
+
+@pytest.mark.parametrize(("old", "new"), [("draft(1,", "draft(2,"), ("return page", "return -page")])
+@pytest.mark.parametrize("task", ["draft", "ok"])
+def test_a_cancelled_retry_does_not_pass_the_approval_on_to_a_changed_draft(story, old, new, task):
+    publish(story, "review")
+    Path("flow.py").write_text(Path("flow.py").read_text().replace(old, new))
+    story.run = story.run.retry()
+    story.reach(task)
+    story.run.cancel()
+    assert story.finish() is State.CANCELLED
+    story.run = story.run.retry()
+    assert questions(story) == ["the draft"]
+
+
+def test_the_new_approval_of_a_changed_draft_holds_in_the_next_retry(story):
+    old_id = publish(story, "review")
+    story.run = story.run.retry(again=["typeset"])
+    assert questions(story) == ["the draft"]
+    with pytest.raises(NotFound):
+        story.run.send("ok", True, id=old_id)
+    assert (story.finish(ok=False), story.retry(again=["root"])) == (State.COMPLETED, State.COMPLETED)
+    assert story.effects == "text1"
+
+
+def test_a_new_owner_goes_on_holding_the_approval(story):
+    [owner] = story.mesh.cores.keys() - {story.worker}
+    publish(story, "review")
+    story.run = story.run.retry(again=["typeset_15"])
+    story.reach("typeset_10")
+    story.mesh.kill(owner)
+    story.mesh.start("workflow", "dag")
+    assert questions(story) == ["the draft"]
+
+
+MONITOR = """
+@task
+def monitor(folder):
+    while not Path(folder, "stop").exists():
+        sleep(0.05).result()
+
+@task
+def measure(folder):
+    Path(folder, "stop").touch()
+    return wait_for("ok", about="the curve").result()
+
+@task
+def root(folder, x):
+    monitor(folder)
+    measure(folder).result()
+"""
+
+
+def test_a_repeated_call_may_need_the_start_of_the_review(story):
+    story.start(MONITOR)
+    story.reach("ok")
+    story.mesh.work_until(lambda: "monitor" not in open_tasks(story.run))
+    assert story.finish(ok=True) is State.COMPLETED
+    (story.ledger.folder / "stop").unlink()
+    story.run = story.run.retry(again=["monitor"])
+    assert story.finish(ok=True) is State.COMPLETED
+
+
+QUOTES = """
+@task
+def quote(price):
+    return price
+
+@task
+def order(number, price):
+    return wait_for(f"ok{number}", about=f"order {number}").result()
+
+@task
+def root(folder, x):
+    quotes = [quote(price) for price in (10, 20, 30)]
+    return [order(number, price) for number, price in enumerate(quotes)]
+"""
+
+
+@pytest.mark.parametrize(("prices", "number"), [("10, 20, 31", 2), ("10, 20, 30, 40", 3)])
+def test_a_new_quote_only_needs_the_approval_of_its_own_order(story, prices, number):
+    story.start(QUOTES)
+    story.mesh.work_until(lambda: len(story.run.waits()) == 3)
+    assert story.finish(ok0=True, ok1=True, ok2=True) is State.COMPLETED
+    Path("flow.py").write_text(Path("flow.py").read_text().replace("10, 20, 30", prices))
+    story.run = story.run.retry()
+    assert questions(story) == [f"order {number}"]
+    assert story.finish(**{f"ok{number}": True}) is State.COMPLETED

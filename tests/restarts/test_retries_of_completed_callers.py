@@ -247,7 +247,7 @@ TRY = "\n    try: act(folder, 'expose').result()\n    finally: act(folder, 'off'
         ("with Lamp(folder): act(folder, 'expose').result()", True),
         ("print('starting'); act(folder, 'on')" + TRY, False),
         ("act(folder, 'on').result()" + TRY + "\n    switch_on(folder)", False),
-        ("with locked(folder): act(folder, 'expose').result()", False),
+        ("os.makedirs(folder, exist_ok=True)\n    with locked(folder): act(folder, 'expose').result()", False),
     ],
 )
 def test_a_setup_without_a_call_is_reported_if_its_cleanup_is_kept(story, block, is_reported):

@@ -106,6 +106,8 @@ class ValueOrder:
         receiver = self._receivers.setdefault(caller, _Receiver())
         receiver.last_waits[self._fold.value_waits[task].name] = task
         receiver.active_at = now
+        if receiver.passing == task:  # It has lost its answer from before a retry.
+            receiver.passing = None
         self._check_order(receiver, [self._fold.value_waits[task].name])
         return receiver
 

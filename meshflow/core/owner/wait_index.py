@@ -46,7 +46,7 @@ class WaitIndex:
         """As in `WaitAnswer`."""
         if ask.id or ask.key in self.key_seqs:
             task = self.by_id.get(ask.id) if ask.id else self.by_seq.get(self.key_seqs[ask.key])
-            if task is None:
+            if task is None or ask.id not in ("", self._fold.value_waits[task].id):  # It was asked again.
                 return None
             rivals = [*self._by_name.get(ask.name, ())] if ask.name in self._values else [task]
             return self._describe(task, int(task in self._open(ask.name, rivals, wall_at)))

@@ -105,7 +105,7 @@ class CallArchive:
             elif isinstance(entry, Noted):
                 change = read_noted(entry)
                 if isinstance(change, WaitChanged):
-                    self._waits[change.task] = change.wait
+                    self._change_wait(change.task, change.wait)
                 elif isinstance(change, ResourcesHeld) and change.hold.instruments:
                     self._with_instruments[change.task] = None
                 elif isinstance(change, Note) and change.topic is Topic.OWN_CLEANUP:
@@ -116,6 +116,19 @@ class CallArchive:
                     self._note_end(row)
                 if row.is_last and (row.state is State.FAILED or row.outcome.cause is Cause.ABANDONED):
                     self._failures[row.task] = row
+
+    def _change_wait(self, task: int, wait: ValueWait) -> None:
+        """The owner may have held a kept answer, and then passed it on or asked again."""
+        self._waits[task] = wait
+        if task not in self._replayed:
+            return
+        logged = self._logged[task]
+        logged.turn = self._turn if wait.is_over else 0
+        if not wait.is_over:
+            calls = self.calls[self.paths[logged.caller]]
+            calls[logged.site] = calls[logged.site].without_answer()
+            for each in self._with_calling_tasks(task):
+                self._replayed.pop(each, None)
 
     def _add_call(self, entry: TaskCalled) -> None:
         dag, caller = next(self._dags), self.paths[entry.caller]
@@ -141,7 +154,8 @@ class CallArchive:
         if entry.facts is not None and entry.facts.own_cleanup:
             self.cleaning_blocks[caller] = entry.facts.own_cleanup
         may_undo = entry.is_cleanup if entry.facts is None else entry.facts.may_undo
-        calls[entry.site] = replace(calls[entry.site], may_undo=may_undo)
+        is_added = entry.facts is not None and entry.facts.is_added
+        calls[entry.site] = replace(calls[entry.site], may_undo=may_undo, is_added=is_added)
         if may_undo:
             self.cleaning_blocks.pop(caller, None)
         self._latest.setdefault(entry.caller, {})[entry.key] = replace(entry, spec=b"", payloads={}), tasks
@@ -185,6 +199,7 @@ class CallArchive:
         call = calls[logged.site] if calls[logged.site].has_ended else calls.pop(logged.site)
         if row.state is State.COMPLETED:
             logged.turn = logged.turn or self._turn
+            call = replace(call, is_added=False)
         if logged.is_wait and row.state is State.COMPLETED and row.task in self._waits:
             call = replace(call, wait=replace(self._waits[row.task], seq=-1))
             self._note_renewal(row.task)
@@ -220,7 +235,7 @@ class CallArchive:
             next_turn = max((call.turn for call in calls.values()), default=0) + 1
             for site, call in calls.items():
                 logged = by_site.get((caller, site))
-                turn = 0 if logged is None else logged.turn
+                turn = 0 if logged is None or logged.open else logged.turn
                 answer_turn = 0 if logged is None else logged.answer_turn
                 if has_new_turns:
                     calls[site] = replace(call if turn else call.without_answer(), turn=turn, answer_turn=answer_turn)

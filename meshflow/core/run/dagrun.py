@@ -351,7 +351,7 @@ class DagRun(TaskGraph):
             case Noted():
                 match read_noted(entry):
                     case WaitChanged(task=task, wait=wait):
-                        self.value_waits[task] = wait
+                        self._change_wait(task, wait)
                     case TimeoutStarted(task=task, timeout_at=timeout_at):
                         self.history.start_timeout(task, timeout_at)
                     case ResourcesHeld(task=task, hold=hold):
@@ -505,6 +505,11 @@ class DagRun(TaskGraph):
         self.done_count += len(ended)
         self.counts.done += len(ended)
         return True
+
+    def _change_wait(self, task: int, wait: ValueWait) -> None:
+        self.value_waits[task] = wait
+        if self._called and not wait.is_over:
+            self.calls.note_asked(task)
 
     def _become_final(self, entry: TaskEnded, cause: int | None = None) -> None:
         """`cause` is the failed task that has blocked this one."""

@@ -20,6 +20,7 @@ from typing import assert_never
 
 from meshflow.core.run.call_paths import call_path
 from meshflow.core.run.caught_failures import CallSummary, Undoing, caught_failures, has_undone, undoing_of
+from meshflow.core.run.judged_calls import JudgedCalls
 from meshflow.core.run.needs import RunNeeds, with_lender
 from meshflow.core.run.retry_progress import Progress, RetryProgress
 from meshflow.protocol import wire
@@ -240,6 +241,8 @@ class TaskCalls:
         self._progress = RetryProgress()
         self._replayed: dict[int, None] = {}
         """The kept waits and their callers, which run only to pass an earlier answer on."""
+        self._judged: dict[int, JudgedCalls] = {}
+        """By their callers."""
 
     def add(self, entry: TaskCalled, dag: CalledDag, caller_path: str, attempt: int) -> None:
         """Record a new call of this attempt at the caller."""
@@ -273,7 +276,7 @@ class TaskCalls:
         caller.by_key[call.key] = caller.open[call.key] = call
         caller.made.append(call)
         call.made_turn = caller.next_turn()
-        call.follows_renewal = caller.has_renewal or (call.facts is not None and call.facts.follows_new_call)
+        call.follows_renewal = caller.has_renewal
         self._attach(call)
         if any(task.takes_value for task in dag.tasks.values()):
             for outer in self.calls_above(call.caller):
@@ -285,12 +288,49 @@ class TaskCalls:
             caller.unrepeatable[dag.local_names[dag.tasks[dag.result].name]] += 1
         self.of_task.update(dict.fromkeys(call.tasks, call))
         self.specs.update(dag.tasks)
+        if call.facts is not None and (call.facts.earlier_turn or call.facts.answer_turn or call.facts.is_added):
+            self._add_judged(call, call.facts)
         for task, spec in dag.tasks.items() if call.lent else ():
             self._needs.borrow(task, spec, call.lent)
         self.cleanups.update({task: None for task, spec in dag.tasks.items() if call.is_cleanup or spec.always})
         task = dag.result
         while entry.kept_wait is not None and task in self.of_task:
             self._replayed[task], task = None, self.of_task[task].caller
+
+    def _add_judged(self, call: Call, facts: CallFacts) -> None:
+        judged = self._judged.setdefault(call.caller, JudgedCalls())
+        if facts.answer_turn and judged.has_added_call(self._unrelated_names(call)):
+            call.follows_renewal = True
+        if not self.specs[call.result].wait_name:
+            judged.add(self._name_of(call), call.key, call.result, facts)
+
+    def _name_of(self, call: Call) -> str:
+        return call.local_names[self.specs[call.result].name]
+
+    def _unrelated_names(self, call: Call) -> list[str]:
+        """See `judged_calls.py`."""
+        return [self._name_of(call), *(self._name_of(self.of_task[parent]) for parent in call.parents)]
+
+    def has_doubtful_answer(self, task: int) -> bool:
+        """Whether any task of the run is a wait with a kept answer, whose subject may have changed."""
+        if task not in self._replayed or task not in self.specs or not self.specs[task].takes_value:
+            return False
+        above = self.calls_above(self.of_task[task].caller)
+        return any(map(self._follows_renewal, above)) or self.unfinished_judged(task) is not None
+
+    def unfinished_judged(self, wait: int) -> Call | None:
+        """An open or failed call on which the kept answer of this wait may depend."""
+        for call in self.calls_above(wait):
+            if call.facts is not None and call.facts.answer_turn:
+                judged = self._judged[call.caller]
+                for result in judged.unfinished(call.result, call.facts.answer_turn, self._unrelated_names(call)):
+                    return self.of_task[result]
+        return None
+
+    def note_asked(self, wait: int) -> None:
+        """Any wait of the run has begun. If it had a kept answer, it and its callers now make new results."""
+        for task in (wait, *(call.caller for call in self.calls_above(wait))) if wait in self._replayed else ():
+            self._replayed.pop(task, None)
 
     def _attach(self, call: Call) -> None:
         """The running attempt at its caller has made or found the call."""
@@ -538,6 +578,8 @@ class TaskCalls:
         call.ended_turn = caller.next_turn()
         call.ended_at = ended_at
         caller.has_renewal |= call.is_renewed
+        if call.caller in self._judged and not call.has_failure:
+            self._judged[call.caller].note_completed(self._name_of(call), call.key)
         call.is_after_stop = self._is_stopping
         call.is_interrupted = caller.ending is not None and not call.outlasts_ending
         self.changed[call.caller] = None
@@ -583,7 +625,7 @@ class TaskCalls:
     def _summary(self, call: Call) -> CallSummary:
         is_wait = bool(self.specs[call.result].wait_name)
         has_completed = bool(call.ended_turn) and not call.has_failure and not is_wait
-        name = call.local_names[self.specs[call.result].name]
+        name = self._name_of(call)
         undoing = call.undoing if call.has_failure and call.facts is not None else Undoing.NONE
         is_self_contained = has_completed and (call.undoing is Undoing.CLEANED_UP or self._has_cleanups(call))
         return CallSummary(

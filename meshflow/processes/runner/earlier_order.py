@@ -1,11 +1,12 @@
 """In the process of a caller: the calls that it has made before a retry (`core/retry/call_offers.py`)."""
 
-import heapq
 from collections.abc import Callable
 
 from meshflow.attempts.earlier_calls import REPEAT_ADVICE, UNDONE
 from meshflow.errors import UsageError
+from meshflow.protocol.call_facts import CallFacts
 from meshflow.protocol.earlier_calls import EarlierCall, EarlierCalls
+from meshflow.protocol.structs import replace
 
 
 class EarlierOrder:
@@ -23,10 +24,6 @@ class EarlierOrder:
         self._has_found_any = False
         self._has_enclosed_calls = any(call.lacks_setup for call in self.calls)
         self._has_new_calls = False
-        self._new_names: set[str] = set()
-        """Those of the new calls that neither wait nor clean up."""
-        self._results: dict[str, list[tuple[int, str]]] = {}
-        """By their names, heaps of the turns and present keys of the calls that had results."""
         self._keys: dict[str, str] = {}
         """The present keys, by the sites."""
         for call in self.calls:
@@ -38,31 +35,27 @@ class EarlierOrder:
         ranks = [rank for rank, call in enumerate(self.calls) if call.turn and call.wait is None]
         return sorted(ranks, key=lambda rank: self.calls[rank].turn)
 
-    @property
-    def is_at_setup(self) -> bool:
-        """Whether a new call would come before kept calls that a clean-up has followed. Its task refuses to run, and
-        not its caller, because the next retry only learns of callers that have made a call."""
-        return self._has_enclosed_calls and not self._has_found_any
+    def complete(self, facts: CallFacts, site: str) -> CallFacts:
+        """Add what is known from before the retry. If a new call comes before kept calls that a clean-up has followed,
+        its task refuses to run, and not its caller: the next retry only learns of callers that have made a call."""
+        if not self.calls:
+            return facts
+        earlier = self.call_at(site)
+        if earlier is None:
+            is_at_setup = self._has_enclosed_calls and not self._has_found_any
+            return replace(facts, lacks_setup=is_at_setup and not facts.may_undo, is_added=not facts.may_undo)
+        return replace(
+            facts,
+            lacks_setup=earlier.lacks_setup,
+            had_result=bool(earlier.turn),
+            earlier_turn=earlier.turn,
+            answer_turn=earlier.answer_turn,
+            is_added=earlier.is_added,
+        )
 
     def call_at(self, site: str) -> EarlierCall | None:
         """None: a call with this site is new."""
         return self.calls[self.ranks[site]] if site in self.ranks else None
-
-    def follows_new_call(self, call: EarlierCall) -> bool:
-        """As in `CallFacts`."""
-        return bool(call.answer_turn) and any(name != call.name for name in self._new_names)
-
-    def take_judged(self, site: str) -> list[str]:
-        """The keys of the calls so far whose results existed when a wait below this call was answered, each only once.
-        Calls of the same task do not count: like the rows of a map, they have their own subjects."""
-        call = self.call_at(site)
-        if call is None or not call.answer_turn:
-            return []
-        keys: list[str] = []
-        for name, results in self._results.items():
-            while name != call.name and results and results[0][0] < call.answer_turn:
-                keys.append(heapq.heappop(results)[1])
-        return keys
 
     def left_behind(self) -> list[str]:
         """The names of the ended calls that were not made again, without waits and clean-ups."""
@@ -92,16 +85,11 @@ class EarlierOrder:
             if self._undoing and self._has_found_any and not is_harmless:
                 raise UsageError(f"task {name!r} has a new call: {UNDONE}")
             self._has_new_calls = True
-            if not is_harmless:
-                self._new_names.add(name)
             return None
-        earlier = self.calls[rank]
-        if earlier.has_ended and earlier.turn and earlier.wait is None:
-            heapq.heappush(self._results.setdefault(name, []), (earlier.turn, key))
         self._keys[site] = key
         self._has_found_any = True
         self._undoing.discard(site)
-        if earlier.is_overtaken:
+        if self.calls[rank].is_overtaken:
             self.overtaken.append(key)
         self._unrepeatable.get(name, set()).discard(site)
-        return rank if earlier.keeps_place(key) else None
+        return rank if self.calls[rank].keeps_place(key) else None

@@ -29,6 +29,9 @@ _PASSIVE = _STREAMS.union(LOGGERS, ("warn", "print_exc", "add_note", "sleep"))
 _HARMLESS = _PASSIVE.union(_CONTAINER_METHODS, ("result", "wait", "cancel", "seed", "writerow"))
 """Outside of handlers, statements with these names only log, wait, or collect values."""
 
+_FOLDER_MAKERS = frozenset(("mkdir", "makedirs"))
+"""A repeated one fails or changes nothing."""
+
 _OPENERS = frozenset(("open", "connect", "cursor", "tqdm", "File", "Dataset"))
 _RELEASES = frozenset(("close", "flush", "commit", "rollback"))
 """A function that has got an object from an opener only undoes its own start with these methods."""
@@ -92,12 +95,16 @@ class OwnCleanups:
         if not _is_own(position):
             return ""
         flow = ControlFlow(position.code)
-        found = [*self._actions(position.code, flow, range(flow.index_at(position.offset)))]
+        found = [*self._setups(position.code, flow, flow.index_at(position.offset))]
         for code in self._codes if position.code.co_name in _EXITS else ():
             if code.co_name in _ENTRIES:
                 entry = ControlFlow(code)
-                found += self._actions(code, entry, range(len(entry.steps)))
+                found += self._setups(code, entry, len(entry.steps))
         return _first_place(found)
+
+    def _setups(self, code: CodeType, flow: ControlFlow, end: int) -> Iterator[_Found]:
+        indices = (index for index in range(end) if _FOLDER_MAKERS.isdisjoint(_names_in(flow, index)))
+        return self._actions(code, flow, indices)
 
     def _find_in_block(self, block: Block) -> str:
         flow = ControlFlow(block.code)

@@ -275,15 +275,7 @@ class TaskCaller:
         facts = self._describer.facts(call, role, self._now())
         if role.has_handlers and self._with_effects and not call.is_wait and (blocks := self._checkpoint.blocks):
             facts = replace(facts, own_cleanup=self._own_cleanups.place_in_blocks(blocks))
-        if earlier := self._ends.earlier.call_at(identity.site):
-            facts = replace(
-                facts,
-                lacks_setup=earlier.lacks_setup,
-                had_result=bool(earlier.turn),
-                follows_new_call=self._ends.earlier.follows_new_call(earlier),
-            )
-        elif self._ends.earlier.is_at_setup and not role.may_undo:
-            facts = replace(facts, lacks_setup=True)
+        facts = self._ends.earlier.complete(facts, identity.site)
         return self._requests.request(call, identity, fingerprints, facts)
 
     def _find_or_start(
@@ -352,8 +344,6 @@ class TaskCaller:
         return name
 
     def _start(self, call: WiredCall, request: StartCall, data: run_data.RunData) -> str:
-        for key in self._ends.earlier.take_judged(request.site):  # The owner must know whether these are kept.
-            self._ends.first([key])
         if kept_wait := self._ends.kept_wait(request.site, [*request.arguments.values()]):
             request = replace(request, kept_wait=kept_wait)
         name = self._owner.start(call.dag.result_task, request, data)
