@@ -330,6 +330,9 @@ def of_waiting(task: Task, subject: str, nodes: Sequence[Node], wait: Wait = UNK
             return Reason("upstream_pending", subject, "waits until its caller has its resources again", task.queued_at)
         case TaskState.DEFERRED:
             return Reason("upstream_pending", subject, "waits until no later step can need its files", task.queued_at)
+        case TaskState.AWAITING if task.wait is None:
+            text = "keeps its answer from before the retry if the calls before it turn out to be unchanged"
+            return Reason("upstream_pending", subject, text, task.queued_at)
         case TaskState.TAKEOVER:
             text = f"waits until node {wait.owner}, which has taken over its run, knows which tasks are running"
             return Reason("starting", subject, text, task.queued_at)

@@ -217,8 +217,9 @@ def test_the_task_that_the_reason_names_is_the_first_failure() -> None:
 def test_waiting_tasks_are_explained_by_the_states_at_their_owner() -> None:
     part = DagView(RunId(f"{'1' * 24}/d:1"), "d:1", "d", "dag", State.RUNNING)
     part.tasks = [waiting(limit="1 0 0.0 fit") for _ in range(4)] + [waiting("OSError: full\ntrace", node="lab2")]
-    part.tasks.append(waiting())
-    states = [TaskState[name] for name in ("QUEUED", "LIMITED", "TAKEOVER", "UNLOGGED", "QUEUED", "DEFERRED")]
+    part.tasks += [waiting(), waiting()]
+    names = ("QUEUED", "LIMITED", "TAKEOVER", "UNLOGGED", "QUEUED", "DEFERRED", "AWAITING")
+    states = [TaskState[name] for name in names]
     waits = Waits(
         part.run, pack_states(bytearray(states)), (PassedOver("task", (4,), (("lab2", Mismatch.AVOIDED, ""),)),)
     )
@@ -230,4 +231,5 @@ def test_waiting_tasks_are_explained_by_the_states_at_their_owner() -> None:
         "waits until node lab1 has written the log of its run to the store",
         "waits for a slot on another host, after its attempt on lab2: OSError: full",
         "waits until no later step can need its files",
+        "keeps its answer from before the retry if the calls before it turn out to be unchanged",
     ]

@@ -4,7 +4,11 @@ from pathlib import Path
 
 import pytest
 
+from meshflow.core.limits.instruments import Instruments
+from meshflow.core.worker.bookings import Capacity
 from meshflow.errors import UsageError
+from meshflow.protocol import catalog
+from meshflow.protocol.limits import Limit
 from meshflow.protocol.records import State
 from meshflow.views.references import NotFound
 from tests.restarts.programs import open_tasks
@@ -99,8 +103,8 @@ def root(folder, x):
 """
 
 
-def publish(story, reviewer):
-    story.start(REVIEW.replace("REVIEWER", reviewer))
+def publish(story, reviewer, source=REVIEW):
+    story.start(source.replace("REVIEWER", reviewer))
     story.reach("draft")
     story.mesh.work_until(lambda: "draft" not in open_tasks(story.run))
     assert questions(story) == ["the draft"]
@@ -229,3 +233,54 @@ def test_a_new_quote_only_needs_the_approval_of_its_own_order(story, prices, num
     story.run = story.run.retry()
     assert questions(story) == [f"order {number}"]
     assert story.finish(**{f"ok{number}": True}) is State.COMPLETED
+
+
+@pytest.mark.parametrize(
+    "review",
+    [
+        "@task\ndef review(folder):\n    for round in range(3): act(folder, 'look').result()\n    return {}.result()",
+        "@workflow\ndef review(folder):\n    return {}",
+    ],
+)
+def test_a_draft_with_a_changed_file_needs_a_new_approval(story, review):
+    Path("pages").write_text("1")
+    source = REVIEW.replace("return page", "return page * int(Path('pages').read_text())")
+    publish(story, "review", source + review.format("wait_for('ok', about='the draft')"))
+    Path("pages").write_text("20")
+    story.run = story.run.retry()
+    assert questions(story) == ["the draft"]
+
+
+LIMITED = """
+@task
+def draft(folder):
+    wait_for("go").result()
+    act.options(needs={"printer": 1})(folder, "printed").result()
+
+@task(needs={"printer": 1})
+def review(folder):
+    return wait_for("ok", about="the draft").result()
+
+@task
+def department(folder):
+    wait_for("begin").result()
+    return review(folder).result()
+
+@task
+def root(folder, x):
+    draft(folder)
+    department(folder).result()
+"""
+
+
+def test_a_review_with_a_limit_that_the_draft_needs_asks_again(story):
+    story.mesh.perform(catalog.set_limit(Limit(1, 0, 0.0, "printer"), 0.0))
+    story.mesh.equip(story.worker, Capacity(offers=()), Instruments())
+    story.start(LIMITED)
+    story.run.send("go", True)
+    story.mesh.work_until(lambda: story.effects and "draft" not in open_tasks(story.run))
+    assert story.finish(begin=True, ok=True) is State.COMPLETED
+    Path("flow.py").write_text(Path("flow.py").read_text().replace('    wait_for("begin").result()\n', ""))
+    story.run = story.run.retry(again=["go"])
+    story.reach("ok")
+    assert story.finish(go=True, ok=True) is State.COMPLETED

@@ -172,7 +172,8 @@ class Owner:
         passed_over, found = self.dispatcher.passed_over(), []
         for run, dag in self._dags.items():
             codes = dag.scheduler.states.codes
-            if run in passed_over or any(map(codes.__contains__, _REPORTED)):
+            holds_answers = dag.scheduler.value_waits is not None and dag.scheduler.value_waits.holds_kept_answer
+            if run in passed_over or holds_answers or any(map(codes.__contains__, _REPORTED)):
                 found.append(Waits(run, pack_states(codes), tuple(passed_over.get(run, ()))))
         return tuple(found)
 

@@ -6,8 +6,8 @@ Invariants:
 3. A wait gets a value that was sent before its deadline, however late the owner reads the inbox, and no later value.
 4. A wait in or below an orphaned call (`core/run/task_calls.py`) neither gets a value nor times out.
 5. A value with the ID of a wait goes to that wait or to none. That wait takes no other value that it does not have yet.
-6. An answer from before a retry is held until the calls that the person may have judged have ended
-   (`core/run/judged_calls.py`). Unless they were kept, the wait begins anew.
+6. An answer from before a retry is held while its subject may yet change (`kept_answers.py`). If the subject has
+   changed, the wait begins anew.
 """
 
 import bisect
@@ -17,12 +17,12 @@ import shlex
 from collections import deque
 from collections.abc import Iterator, Sequence
 
+from meshflow.core.owner.kept_answers import KeptAnswers
 from meshflow.core.owner.task_states import AWAITING, TaskStates
 from meshflow.core.owner.value_order import Callers, Received, ValueOrder
 from meshflow.core.owner.wait_contexts import WaitContexts
 from meshflow.core.owner.wait_index import WaitIndex
 from meshflow.core.run.dagrun import DagRun
-from meshflow.core.run.task_calls import Call
 from meshflow.ids import RunId, workflow_of
 from meshflow.protocol.client_messages import AskWait, WaitAnswer
 from meshflow.protocol.inbox import ValueWait, inbox_of, wait_id
@@ -44,8 +44,7 @@ class ValueWaits:
         """Whether the inbox may have new values."""
         self._run, self._fold, self._states = run, fold, states
         self._new: dict[int, None] = {}
-        self._undecided: dict[int, Call | None] = {}
-        """The waits of invariant 6, each with a call for which it is held. None: it can be decided now."""
+        self._kept = KeptAnswers(fold.calls)
         self._waiting: dict[str, list[tuple[float, int]]] = {}
         """For each name, a heap of the beginnings of waits with their tasks."""
         self._deadlines: list[tuple[float, int]] = []
@@ -78,20 +77,23 @@ class ValueWaits:
         """Whether a wait has a value that its caller must not see yet."""
         return bool(self._order.assigned)
 
+    @property
+    def holds_kept_answer(self) -> bool:
+        """Invariant 6."""
+        return bool(self._kept.held)
+
     def hold_back(self, tasks: Sequence[int]) -> dict[int, None]:
         """Those of these ready tasks that must wait for a value."""
         shapes, waits = self._fold.tasks.shapes, self._fold.value_waits
         held = {task: None for task in tasks if shapes[task].wait_name and not (task in waits and waits[task].is_over)}
         self._new |= held
-        undecided = dict.fromkeys(filter(self._fold.calls.has_doubtful_answer, tasks))
-        self._undecided |= undecided
-        return held | undecided
+        return held | self._kept.hold_back(tasks)
 
     def is_holding(self, task: int) -> bool:
         """Whether a value or its deadline would release the task."""
         waiting = self._waiting.get(self._fold.tasks.shapes[task].wait_name, ())
         is_aside = task in self._new or task in self._orphans or task in self._overdue or task in self._order.assigned
-        return is_aside or task in self._undecided or any(task == each for _, each in (*waiting, *self._deadlines))
+        return is_aside or task in self._kept.held or any(task == each for _, each in (*waiting, *self._deadlines))
 
     def entries(self, now: float, wall_offset_s: float, callers: Callers) -> Iterator[WaitChanged]:
         """The beginnings and ends of waits. The caller must record each entry before it takes the next one."""
@@ -119,19 +121,9 @@ class ValueWaits:
         """The warnings that `entries` has caused."""
         return self._order.take_notes()
 
-    def _decidable(self) -> Iterator[int]:
-        return (task for task, call in self._undecided.items() if call is None or call.ended_turn)
-
     def _decide_on_kept_answers(self, wall_at: float) -> Iterator[WaitChanged]:
-        calls = self._fold.calls
-        for task in [*self._decidable()]:
-            del self._undecided[task]
-            if self._states.codes[task] != AWAITING:
-                continue
-            call = calls.unfinished_judged(task)
-            if call is not None and not call.ended_turn:
-                self._undecided[task] = call
-            elif calls.has_doubtful_answer(task):
+        for task in self._states.select(self._kept.take_decided(), AWAITING):
+            if self._fold.calls.has_doubtful_answer(task):
                 yield self._beginning(task, wall_at)
                 self._new[task] = None
             else:
@@ -279,6 +271,6 @@ class ValueWaits:
         """When `entries` and `request` are next due without any input."""
         if self._new or (self._orphans and self._calls_revision != self._fold.calls.revision):
             return 0.0
-        if next(self._decidable(), None) is not None:
+        if self._kept.is_due:
             return 0.0
         return min(self._order.due_at, self._timeout_at() if self._reading_since is None else math.inf)

@@ -3,7 +3,10 @@
 The context has the place of the wait among the calls, the code and arguments of the earlier calls of its callers, and
 the results that these callers have so far. In a retry, only a wait with the same context gets the same value again.
 Large results have other keys in each run, and parallel calls may end in another order. Then the wait asks again.
+A wait has no context if an earlier call is still open that the person may judge too (`core/run/judged_calls.py`).
 """
+
+from collections import deque
 
 from meshflow.core.retry.changes import ARGUMENT
 from meshflow.core.run.dagrun import DagRun
@@ -24,13 +27,17 @@ class WaitContexts:
         """That digest before each call, by the result task of the call."""
         self._results: dict[int, tuple[int, str]] = {}
         """For each caller, the number of its ended calls, and the digest of their results."""
+        self._open: dict[int, dict[str, deque[Call]]] = {}
+        """For each caller and name, its calls from the first one that may be open. Waits are left out."""
 
     def of(self, task: int) -> str:
-        """The context of a wait that begins now; empty: no task has called the wait."""
+        """The context of a wait that begins now; empty: it has none, or no task has called it."""
         fold = self._fold
         if (call := fold.calls.of_task.get(task)) is None:
             return ""
         self._read_new_calls()
+        if any(map(self._follows_open_call, fold.calls.calls_above(task))):
+            return ""
         parents = [each for parent, _ in fold.parents(task) for each in (parent, *fold.instances(parent))]
         parts: list[object] = [call.path, call.key, translate(fold.tasks.names[task], call.local_names)]
         parts += [fold.ends[each].value for each in parents if each in fold.ends]
@@ -47,7 +54,19 @@ class WaitContexts:
             if (call := self._fold.calls.of_task.get(task)) is not None and call.result not in self._made_before:
                 before = self._made_before[call.result] = self._made.get(call.caller, "")
                 self._made[call.caller] = _digest(before, call.key)
+                if not self._fold.tasks.shapes[call.result].wait_name:
+                    by_name = self._open.setdefault(call.caller, {})
+                    by_name.setdefault(self._fold.calls.name_of(call), deque()).append(call)
         self._task_count = self._fold.total_count
+
+    def _follows_open_call(self, call: Call) -> bool:
+        unrelated = self._fold.calls.unrelated_names(call)
+        for name, calls in self._open.get(call.caller, {}).items():
+            while calls and calls[0].ended_turn:
+                calls.popleft()
+            if calls and calls[0].made_turn < call.made_turn and name not in unrelated:
+                return True
+        return False
 
     def _results_of(self, caller: int) -> str:
         (count, digest), ended = self._results.get(caller, (0, "")), self._fold.calls.callers[caller].ended

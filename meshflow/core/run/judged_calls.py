@@ -5,7 +5,7 @@ So the old answer only holds once the draft is known to be kept. Calls of the re
 those of the tasks whose handles it takes: like the rows of a map, they have subjects of their own.
 """
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection
 from typing import NamedTuple
 
 from meshflow.protocol.call_facts import CallFacts
@@ -42,9 +42,11 @@ class JudgedCalls:
         """Whether the caller has made a call that the person cannot have seen, apart from calls with these names."""
         return any(name not in unrelated for name in self._added_names)
 
-    def unfinished(self, result: int, answer_turn: int, unrelated: Collection[str]) -> Iterator[int]:
-        """The result tasks of the open or failed calls that came before the call with this `result` and its answer."""
+    def last_unfinished(self, result: int, answer_turn: int, unrelated: Collection[str]) -> int | None:
+        """The result task of an open or failed call that came before the call with this `result`, and before its
+        answer. The last one probably ends last, so that a wait seldom has to look again."""
         for name, calls in self._unfinished.items():
-            for call in () if name in unrelated else calls.values():
+            for call in () if name in unrelated else reversed(calls.values()):
                 if call.result < result and call.earlier_turn < answer_turn:
-                    yield call.result
+                    return call.result
+        return None

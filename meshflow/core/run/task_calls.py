@@ -243,6 +243,8 @@ class TaskCalls:
         """The kept waits and their callers, which run only to pass an earlier answer on."""
         self._judged: dict[int, JudgedCalls] = {}
         """By their callers."""
+        self.ended_judged: list[int] = []
+        """The result tasks of the ended calls of these callers, in the order of the log."""
 
     def add(self, entry: TaskCalled, dag: CalledDag, caller_path: str, attempt: int) -> None:
         """Record a new call of this attempt at the caller."""
@@ -299,17 +301,18 @@ class TaskCalls:
 
     def _add_judged(self, call: Call, facts: CallFacts) -> None:
         judged = self._judged.setdefault(call.caller, JudgedCalls())
-        if facts.answer_turn and judged.has_added_call(self._unrelated_names(call)):
+        if facts.answer_turn and judged.has_added_call(self.unrelated_names(call)):
             call.follows_renewal = True
         if not self.specs[call.result].wait_name:
-            judged.add(self._name_of(call), call.key, call.result, facts)
+            judged.add(self.name_of(call), call.key, call.result, facts)
 
-    def _name_of(self, call: Call) -> str:
+    def name_of(self, call: Call) -> str:
+        """The local name of its result."""
         return call.local_names[self.specs[call.result].name]
 
-    def _unrelated_names(self, call: Call) -> list[str]:
-        """See `judged_calls.py`."""
-        return [self._name_of(call), *(self._name_of(self.of_task[parent]) for parent in call.parents)]
+    def unrelated_names(self, call: Call) -> list[str]:
+        """Those of the calls that a person does not judge with a wait below this one (`judged_calls.py`)."""
+        return [self.name_of(call), *(self.name_of(self.of_task[parent]) for parent in call.parents)]
 
     def has_doubtful_answer(self, task: int) -> bool:
         """Whether any task of the run is a wait with a kept answer, whose subject may have changed."""
@@ -323,7 +326,8 @@ class TaskCalls:
         for call in self.calls_above(wait):
             if call.facts is not None and call.facts.answer_turn:
                 judged = self._judged[call.caller]
-                for result in judged.unfinished(call.result, call.facts.answer_turn, self._unrelated_names(call)):
+                result = judged.last_unfinished(call.result, call.facts.answer_turn, self.unrelated_names(call))
+                if result is not None:
                     return self.of_task[result]
         return None
 
@@ -578,8 +582,10 @@ class TaskCalls:
         call.ended_turn = caller.next_turn()
         call.ended_at = ended_at
         caller.has_renewal |= call.is_renewed
-        if call.caller in self._judged and not call.has_failure:
-            self._judged[call.caller].note_completed(self._name_of(call), call.key)
+        if call.caller in self._judged:
+            self.ended_judged.append(call.result)
+            if not call.has_failure:
+                self._judged[call.caller].note_completed(self.name_of(call), call.key)
         call.is_after_stop = self._is_stopping
         call.is_interrupted = caller.ending is not None and not call.outlasts_ending
         self.changed[call.caller] = None
@@ -625,7 +631,7 @@ class TaskCalls:
     def _summary(self, call: Call) -> CallSummary:
         is_wait = bool(self.specs[call.result].wait_name)
         has_completed = bool(call.ended_turn) and not call.has_failure and not is_wait
-        name = self._name_of(call)
+        name = self.name_of(call)
         undoing = call.undoing if call.has_failure and call.facts is not None else Undoing.NONE
         is_self_contained = has_completed and (call.undoing is Undoing.CLEANED_UP or self._has_cleanups(call))
         return CallSummary(
