@@ -32,7 +32,8 @@ class CallFacts(Struct, tag=240):
     earlier_turn: int = 0
     answer_turn: int = 0
     is_added: bool = False
-    """Its `turn`, `answer_turn` and `is_added` in `EarlierCall`. A call that is new in this retry is added too."""
+    """Its `turn`, `answer_turn` and `is_added` in `EarlierCall`. A call that is new in this retry is added too, and has
+    the turn of the call that it replaces, if any."""
 
 
 class PastCall(Struct, tag=241):

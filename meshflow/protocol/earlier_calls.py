@@ -54,6 +54,8 @@ class EarlierCall(Struct, tag=211):
     """Whether its completed caller has cleaned up after it, which may have undone the calls around it."""
     answer_turn: int = 0
     """The `turn` of the last answer to a wait below it; 0: there is none."""
+    has_cleanups: bool = False
+    """Whether it has completed after a clean-up of its own."""
     is_added: bool = False
     """Whether a retry has added it to the earlier calls of its caller, and it has never completed."""
 

@@ -17,9 +17,9 @@ class Story:
         mesh.start("workflow", "dag")
         self.worker = mesh.start("task")
 
-    def start(self, source):
+    def start(self, source, footer=FOOTER):
         imports = "import shutil, time\nfrom pathlib import Path\n"
-        Path("flow.py").write_text(imports + HEADER + LEAVES + dedent(source) + FOOTER)
+        Path("flow.py").write_text(imports + HEADER + LEAVES + dedent(source) + footer)
         self.run = self._client.submit("flow.py", {"folder": str(self.ledger.folder)})
 
     def reach(self, task):

@@ -284,3 +284,12 @@ def test_a_review_with_a_limit_that_the_draft_needs_asks_again(story):
     story.run = story.run.retry(again=["go"])
     story.reach("ok")
     assert story.finish(go=True, ok=True) is State.COMPLETED
+
+
+@pytest.mark.parametrize(("old", "new"), [("draft(1,", "draft(2,"), ('f"text{', 'f"new{')])
+def test_a_changed_draft_that_starts_after_its_review_needs_a_new_approval(story, old, new):
+    source = REVIEW.replace("REVIEWER(folder).result()", "answer.result()")
+    publish(story, "", source.replace("    text = ", "    answer = review(folder)\n    text = "))
+    Path("flow.py").write_text(Path("flow.py").read_text().replace(old, new))
+    story.run = story.run.retry()
+    assert questions(story) == ["the draft"]

@@ -209,7 +209,12 @@ def test_another_answer_after_a_new_draft_names_the_calls_that_it_leaves_behind(
 
 OWN_SETUP = """
 def switch_on(folder):
-    Path(folder, "lamp").touch()
+    os.close(os.open(f"{{folder}}/lamp", os.O_CREAT))
+
+@task
+def close(folder):
+    try: act(folder, "expose").result()
+    finally: act(folder, "off").result()
 
 @contextlib.contextmanager
 def lit(folder):
@@ -242,6 +247,8 @@ TRY = "\n    try: act(folder, 'expose').result()\n    finally: act(folder, 'off'
     [
         ("Path(folder, 'lamp').touch()" + TRY, True),
         ("switch_on(folder)" + TRY, True),
+        ("switch_on(folder); close(folder).result()", True),
+        ("close(folder).result(); switch_on(folder)", False),
         ("try: switch_on(folder); act(folder, 'expose').result()\n    finally: act(folder, 'off').result()", True),
         ("with lit(folder): act(folder, 'expose').result()", True),
         ("with Lamp(folder): act(folder, 'expose').result()", True),

@@ -38,7 +38,7 @@ class KeptAnswers:
         self._seen_count = len(self._calls.ended_judged)
         decided = []
         for task in sorted(self._unchecked):
-            call = self._calls.unfinished_judged(task)
+            call = self._calls.unconfirmed_subject(task)
             if call is None or call.ended_turn or self._calls.of_task[task].lent:
                 self.held.pop(task, None)
                 decided.append(task)

@@ -3,7 +3,7 @@
 The context has the place of the wait among the calls, the code and arguments of the earlier calls of its callers, and
 the results that these callers have so far. In a retry, only a wait with the same context gets the same value again.
 Large results have other keys in each run, and parallel calls may end in another order. Then the wait asks again.
-A wait has no context if an earlier call is still open that the person may judge too (`core/run/judged_calls.py`).
+A wait has no context if a call is still open that the person may judge too (`core/run/judged_calls.py`).
 """
 
 from collections import deque
@@ -36,7 +36,7 @@ class WaitContexts:
         if (call := fold.calls.of_task.get(task)) is None:
             return ""
         self._read_new_calls()
-        if any(map(self._follows_open_call, fold.calls.calls_above(task))):
+        if any(map(self._is_beside_open_call, fold.calls.calls_above(task))):
             return ""
         parents = [each for parent, _ in fold.parents(task) for each in (parent, *fold.instances(parent))]
         parts: list[object] = [call.path, call.key, translate(fold.tasks.names[task], call.local_names)]
@@ -59,12 +59,12 @@ class WaitContexts:
                     by_name.setdefault(self._fold.calls.name_of(call), deque()).append(call)
         self._task_count = self._fold.total_count
 
-    def _follows_open_call(self, call: Call) -> bool:
+    def _is_beside_open_call(self, call: Call) -> bool:
         unrelated = self._fold.calls.unrelated_names(call)
         for name, calls in self._open.get(call.caller, {}).items():
             while calls and calls[0].ended_turn:
                 calls.popleft()
-            if calls and calls[0].made_turn < call.made_turn and name not in unrelated:
+            if calls and name not in unrelated:
                 return True
         return False
 

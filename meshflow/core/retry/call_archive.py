@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 from functools import cached_property
 
 from meshflow.core.retry.history import History
-from meshflow.core.retry.undone_calls import CLEANED_UP_BY_CALLEE, RELEASED, MadeCall, UndoneCalls
+from meshflow.core.retry.undone_calls import RELEASED, MadeCall, UndoneCalls
 from meshflow.core.retry.updated_files import expect_last_updates
 from meshflow.core.run.call_paths import call_path, instance_paths
 from meshflow.core.run.caught_failures import (
@@ -19,6 +19,7 @@ from meshflow.core.run.caught_failures import (
     caught_failures,
     has_cleaned_up,
     is_undone_by_callee,
+    last_rounds,
     undoing_of,
 )
 from meshflow.core.run.task_table import AttemptRow, attempt_rows
@@ -74,8 +75,8 @@ class CallArchive:
         self._with_instruments: dict[int, None] = {}
         self._undoing: dict[int, Undoing] = {}
         """Of the failed callers."""
-        self._undone_by_callees: dict[int, None] = {}
-        """The callers that must start afresh because of these."""
+        self._undone_by_callees: dict[int, dict[str, None]] = {}
+        """The callers that must start afresh because of these, each with the sites of the rounds of its last loop."""
         self._turn = 0
         self._waits: dict[int, ValueWait] = {}
         self._replayed: dict[int, None] = {}
@@ -262,7 +263,7 @@ class CallArchive:
             elif any(call.may_undo for call in made) or self.undone.has_undone(self.paths[task]):
                 self.undone.start_afresh(self.paths[task])
             elif task in self._undone_by_callees:
-                self.undone.start_afresh(self.paths[task], CLEANED_UP_BY_CALLEE)
+                self.undone.repeat_setup(self.paths[task], made, self._undone_by_callees[task])
 
     def _keep_caught_failures(self, caller: int) -> None:
         """Like a result, a kept failure only holds for the same code and dependencies."""
@@ -272,13 +273,15 @@ class CallArchive:
         if view.state is not State.COMPLETED:
             self._undoing[caller] = undoing_of(summaries, view.outcome)
         if is_undone_by_callee(summaries, view.outcome):
-            self._undone_by_callees[caller] = None
+            self._undone_by_callees[caller] = {latest[key][0].site: None for key in last_rounds(summaries)}
         if all(each.facts for each in summaries) and not has_cleaned_up(summaries, view.outcome):
             self._note_fallbacks(caller)
         caught = caught_failures(summaries, view.outcome)
         calls = self.calls[self.paths[caller]]
-        for key, (entry, tasks) in latest.items():
-            calls[entry.site] = replace(calls[entry.site], is_overtaken=key in caught.overtaken)
+        for summary, (key, (entry, tasks)) in zip(summaries, latest.items(), strict=True):
+            calls[entry.site] = replace(
+                calls[entry.site], is_overtaken=key in caught.overtaken, has_cleanups=summary.is_self_contained
+            )
             for row in filter(None, map(self._failures.get, tasks)):
                 self._offer_failure(row, is_kept=key in caught.kept)
             if key not in caught.kept and self._has_cleaned_up_after_failure(tasks):
@@ -317,7 +320,8 @@ class CallArchive:
         for caller, latest in self._latest.items():
             view = self._table.tasks[caller]
             entry, tasks = next(reversed(latest.values()))
-            is_unwinding = entry.facts is not None and entry.facts.may_undo and entry.facts.is_in_handler
+            facts = entry.facts
+            is_unwinding = facts is not None and facts.may_undo and (facts.is_in_handler or facts.is_cleanup)
             is_done = view.state.is_final and all(self._table.tasks[task].state is State.COMPLETED for task in tasks)
             if is_unwinding and not is_done and view.state is not State.COMPLETED:
                 yield view.name

@@ -9,6 +9,7 @@ from typing import TypeVar
 
 from meshflow.core.retry.call_archive import CallArchive
 from meshflow.core.retry.changes import ARGUMENT, FORCED, NEW, NOT_COMPLETED, parents_of
+from meshflow.core.retry.outdated_reviews import OutdatedReviews
 from meshflow.core.retry.selection import OldDag
 from meshflow.core.run.call_paths import split_root
 from meshflow.core.run.task_calls import translate
@@ -34,6 +35,7 @@ class CallOffers:
     def __init__(self, dag: OldDag, archive: CallArchive) -> None:
         self._dag, self._archive = dag, archive
         self._roots = {path: task for task, path in archive.paths.items() if dag.history.root(task) == task}
+        self.reviews = OutdatedReviews(dag, archive, self._roots)
 
     def force(self, names: Collection[str]) -> Iterator[tuple[str, int]]:
         """Let the called tasks with these names run again. The name of a function stands for all its calls. Yields each
@@ -54,7 +56,7 @@ class CallOffers:
                 archive.undone.repeat(path)
         for caller, calls in archive.calls.items():
             for site, call in calls.items():
-                if call.wait is not None and call.name in names and (root := self._root(caller)) is not None:
+                if call.name in names and (root := self._root(caller)) is not None:
                     calls[site] = call.without_answer()
                     yield call.name, root
 

@@ -301,6 +301,8 @@ class Retry:
     def _ask_again(self) -> bool:
         """Let the waits run again whose values are outdated. Returns whether there are any."""
         waits = [(dag, task) for dag in self._dags.values() for task in outdated_waits(dag)]
+        for name, offers in self._call_offers():
+            waits += [(self._dags[name], task) for task in offers.reviews.drop_answers()]
         for dag, task in waits:
             self._selection.mark_rerun(dag, task, ASKED_AGAIN)
         return bool(waits)

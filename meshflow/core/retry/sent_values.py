@@ -21,7 +21,7 @@ from meshflow.protocol.structs import replace
 ASKED_AGAIN = "a result from before its value is made again"
 
 
-def _position(dag: OldDag, task: int) -> float:
+def result_position(dag: OldDag, task: int) -> float:
     """The place of the result of a task in the log; infinite if the task has no result."""
     end = dag.history.keepable_end(task)
     return end.position if end is not None and end.state is State.COMPLETED else math.inf
@@ -30,7 +30,8 @@ def _position(dag: OldDag, task: int) -> float:
 def _first_discarded(dag: OldDag) -> float:
     """The position of the first result that the retry does not keep."""
     return min(
-        (_position(dag, task) for task in range(len(dag.history.table.tasks)) if not dag.keeps(task)), default=math.inf
+        (result_position(dag, task) for task in range(len(dag.history.table.tasks)) if not dag.keeps(task)),
+        default=math.inf,
     )
 
 
@@ -40,7 +41,7 @@ def outdated_waits(dag: OldDag) -> list[int]:
         return []
     children, first = {edge.child: None for edge in dag.old_spec.edges}, _first_discarded(dag)
     waits = [task for task, spec in enumerate(dag.old_spec.tasks) if spec.wait_name and task not in children]
-    return [task for task in waits if dag.keeps(task) and _position(dag, task) > first]
+    return [task for task in waits if dag.keeps(task) and result_position(dag, task) > first]
 
 
 def _used_seqs(inbox: Sequence[Batch], dags: Collection[OldDag]) -> dict[int, None]:
@@ -88,7 +89,7 @@ def repeated_values(inbox: Sequence[Batch], dags: Collection[OldDag]) -> list[Ba
         parents = {edge.parent: None for edge in dag.old_spec.edges}
         for number, task in enumerate(dag.history.table.tasks):
             is_input = task.caller is None and (number not in callers or dag.history.place(number)[0] in parents)
-            if is_input and _position(dag, number) < math.inf and not dag.keeps(number):
+            if is_input and result_position(dag, number) < math.inf and not dag.keeps(number):
                 return []
             if task.wait and task.wait.seq >= 0 and task.state is State.COMPLETED:
                 contexts[task.wait.context] = task.wait.seq

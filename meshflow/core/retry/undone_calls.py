@@ -2,12 +2,13 @@
 
 Invariants:
 1. A caller that has cleaned up or held an instrument, and has not completed, starts afresh: no call below it is kept.
-   So does one whose failed call may have undone earlier calls (`core/run/caught_failures.py`).
+   So does one whose failed call may have undone earlier calls (`core/run/caught_failures.py`), but it keeps the
+   finished rounds of a loop, as it would without calls before the loop.
 2. If it has completed, its calls are kept, but those before its last clean-up cannot run again alone, and no new task
    can run in or below them. If it has held an instrument, it repeats all its calls whenever it runs again.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import NamedTuple
 
 from meshflow.protocol.earlier_calls import EarlierCall, EarlierTask
@@ -48,6 +49,15 @@ class UndoneCalls:
         self.void(self._children.get(caller, ()), reason)
         self._forget_calls(caller)
 
+    def repeat_setup(self, caller: str, made: list[MadeCall], rounds: Collection[str]) -> None:
+        """Invariant 1, after the clean-up of a failed call. `rounds` are the sites of its loop, if any."""
+        if not rounds:
+            self.start_afresh(caller, CLEANED_UP_BY_CALLEE)
+            return
+        setup = [call for call in made if call.site not in rounds]
+        self.void([path for call in setup for path in call.paths if path in self._tasks], CLEANED_UP_BY_CALLEE)
+        self._forget_calls(caller, kept=rounds)
+
     def repeat(self, path: str) -> None:
         """The user wants a task to run again. If it has cleaned up, so must its calls. What runs again needs the
         set-up of the callers above it."""
@@ -67,11 +77,11 @@ class UndoneCalls:
             self._tasks[path] = replace(self._tasks[path], end=None, undone_by="")
             self._forget_calls(path)
 
-    def _forget_calls(self, caller: str) -> None:
+    def _forget_calls(self, caller: str, kept: Collection[str] = ()) -> None:
         calls = self._calls.get(caller, {})
-        for site, call in calls.items():
+        for site in [site for site in calls if site not in kept]:
             calls[site] = replace(
-                call, has_ended=False, wait=None, may_undo=False, is_overtaken=False, lacks_setup=False
+                calls[site], has_ended=False, wait=None, may_undo=False, is_overtaken=False, lacks_setup=False
             )
 
     def protect(self, caller: str, made: list[MadeCall]) -> None:

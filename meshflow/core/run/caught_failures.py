@@ -91,6 +91,18 @@ def undoing_of(calls: Sequence[CallSummary], outcome: Outcome) -> Undoing:
     return max([Undoing.POSSIBLE if has_fallback else Undoing.NONE, *(call.undoing for call in calls)])
 
 
+def last_rounds(calls: Sequence[CallSummary]) -> list[str]:
+    """The keys of the calls of a loop over one task, which the other calls have only prepared. Empty: the calls that
+    have cleaned up are no part of such a loop, or no round has completed."""
+    working = [call for call in calls if not call.is_wait]
+    names = {call.name: None for call in working if call.undoing is Undoing.CLEANED_UP}
+    first = next((index for index, call in enumerate(working) if call.name in names), len(working))
+    rounds = working[first:]
+    if len(names) != 1 or any(call.has_completed and call.name not in names for call in rounds):
+        return []
+    return [call.key for call in rounds] if any(call.has_completed for call in rounds) else []
+
+
 def _content(key: str) -> str:
     return key.partition(".")[0]
 

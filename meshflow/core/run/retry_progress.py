@@ -25,6 +25,7 @@ class RetryProgress:
     def __init__(self) -> None:
         self._progress: dict[int, Progress] = {}
         self._with_kept_calls: dict[int, None] = {}
+        self._with_attempts: dict[int, None] = {}
 
     def of(self, caller: int) -> Progress:
         """That of any task of the run."""
@@ -33,9 +34,16 @@ class RetryProgress:
     def advance(self, callers: Iterable[int], progress: Progress) -> None:
         """A task has ended. `callers` are those above it, from the nearest."""
         for caller in callers:
-            if self.of(caller) >= progress:
+            is_first_attempt = progress is Progress.ATTEMPTED and caller not in self._with_attempts
+            if self.of(caller) >= progress and not is_first_attempt:
                 return
-            self._progress[caller] = progress
+            if is_first_attempt:
+                self._with_attempts[caller] = None
+            self._progress[caller] = max(self.of(caller), progress)
+
+    def may_have_effects(self, caller: int) -> bool:
+        """Whether a task below it has run that is neither a caller nor a wait."""
+        return caller in self._with_attempts or self.of(caller) is Progress.ACTED
 
     def note_kept_call(self, root: int) -> None:
         """A task below this root has kept its result from before the retry."""

@@ -141,7 +141,7 @@ class Call(Struct, frozen=False):
     follows_renewal: bool = False
     """Whether such a call of its caller had ended when it was made, or was sure to come."""
     is_kept: bool = False
-    """Whether one of its tasks has a result from before a retry."""
+    """Whether one of its tasks, or a clean-up below it, has a result from before a retry."""
     parents: tuple[int, ...] = ()
     """The result tasks of the calls whose handles it takes."""
     made_turn: int = 0
@@ -188,9 +188,11 @@ class Caller(Struct, frozen=False):
     has_started_afresh: bool = False
     """Whether a retry has, after a clean-up."""
     has_renewal: bool = False
-    """Whether a call with `is_renewed` has ended."""
-    redone: list[str] = field(default_factory=list)
-    """The keys of the calls with `is_renewed` that had a result before the retry."""
+    """Whether a call with `is_renewed` has ended, apart from those with waits below them."""
+    renewed_reviews: dict[str, None] = field(default_factory=dict)
+    """The names of these."""
+    redone: list[Call] = field(default_factory=list)
+    """The calls with `is_renewed` that had a result before the retry."""
 
     def next_turn(self) -> int:
         """Count an event."""
@@ -278,7 +280,8 @@ class TaskCalls:
         caller.by_key[call.key] = caller.open[call.key] = call
         caller.made.append(call)
         call.made_turn = caller.next_turn()
-        call.follows_renewal = caller.has_renewal
+        name = dag.local_names[dag.tasks[dag.result].name]
+        call.follows_renewal = caller.has_renewal or any(each != name for each in caller.renewed_reviews)
         self._attach(call)
         if any(task.takes_value for task in dag.tasks.values()):
             for outer in self.calls_above(call.caller):
@@ -287,7 +290,7 @@ class TaskCalls:
             for outer in (call, *self.calls_above(call.caller)):
                 outer.is_repeatable = False
                 self.callers[outer.caller].is_repeatable = False
-            caller.unrepeatable[dag.local_names[dag.tasks[dag.result].name]] += 1
+            caller.unrepeatable[name] += 1
         self.of_task.update(dict.fromkeys(call.tasks, call))
         self.specs.update(dag.tasks)
         if call.facts is not None and (call.facts.earlier_turn or call.facts.answer_turn or call.facts.is_added):
@@ -319,14 +322,14 @@ class TaskCalls:
         if task not in self._replayed or task not in self.specs or not self.specs[task].takes_value:
             return False
         above = self.calls_above(self.of_task[task].caller)
-        return any(map(self._follows_renewal, above)) or self.unfinished_judged(task) is not None
+        return any(map(self._follows_renewal, above)) or self.unconfirmed_subject(task) is not None
 
-    def unfinished_judged(self, wait: int) -> Call | None:
-        """An open or failed call on which the kept answer of this wait may depend."""
+    def unconfirmed_subject(self, wait: int) -> Call | None:
+        """An open, failed or changed call on which the kept answer of this wait may depend."""
         for call in self.calls_above(wait):
             if call.facts is not None and call.facts.answer_turn:
                 judged = self._judged[call.caller]
-                result = judged.last_unfinished(call.result, call.facts.answer_turn, self.unrelated_names(call))
+                result = judged.last_unconfirmed(call.facts.answer_turn, self.unrelated_names(call))
                 if result is not None:
                     return self.of_task[result]
         return None
@@ -494,7 +497,8 @@ class TaskCalls:
         callers = (outer.caller for outer in self.calls_above(end.task))
         if end.facts is not None and end.facts.cause is Cause.REUSED:
             self._progress.note_kept_call(call.root)
-            call.is_kept = True
+            for kept in self.calls_above(end.task) if call.is_cleanup else (call,):
+                kept.is_kept = True
         if end.state is State.ABORTED and read_outcome(end).cause is Cause.DECLINED:
             refused = dict.fromkeys(callers if self.is_replaying(end.task) else ())
             self.refused |= refused
@@ -512,11 +516,12 @@ class TaskCalls:
                 return
             call.is_renewed = True
             if call.facts is not None and call.facts.had_result:
-                self.callers[call.caller].redone.append(call.key)
+                self.callers[call.caller].redone.append(call)
 
     def has_only_replayed(self, task: int) -> bool:
-        """Whether all ended calls below the root of any task have kept their results from before a retry."""
-        return self._progress.of(self.root_of(task)) is Progress.REPLAYED
+        """Whether all ended calls below the root of any task have kept their results from before a retry, apart from
+        callers and waits."""
+        return not self._progress.may_have_effects(self.root_of(task))
 
     def may_see_new_result(self, task: int) -> bool:
         """Whether a result that this run has made may come before the next call of any task, or replaces one that a
@@ -525,8 +530,13 @@ class TaskCalls:
 
     def _follows_renewal(self, call: Call) -> bool:
         has_new_parent = any(self.of_task[parent].is_renewed for parent in call.parents)
-        is_beside_redone = any(key != call.key for key in self.callers[call.caller].redone)
+        is_beside_redone = any(self._is_subject(each, call) for each in self.callers[call.caller].redone)
         return call.follows_renewal or has_new_parent or is_beside_redone or (call.is_workflow and call.is_renewed)
+
+    def _is_subject(self, other: Call, call: Call) -> bool:
+        """False for two orders of a batch."""
+        has_own_answer = other.facts is not None and bool(other.facts.answer_turn)
+        return other.key != call.key and not (has_own_answer and self.name_of(other) == self.name_of(call))
 
     def is_replaying(self, task: int) -> bool:
         """See `RetryProgress.is_replaying`, for the root of any task."""
@@ -581,11 +591,14 @@ class TaskCalls:
             caller.outliving.pop(call.key, None)
         call.ended_turn = caller.next_turn()
         call.ended_at = ended_at
-        caller.has_renewal |= call.is_renewed
+        if call.is_renewed and call.has_wait_below:
+            caller.renewed_reviews[self.name_of(call)] = None
+        elif call.is_renewed:
+            caller.has_renewal = True
         if call.caller in self._judged:
             self.ended_judged.append(call.result)
-            if not call.has_failure:
-                self._judged[call.caller].note_completed(self.name_of(call), call.key)
+            if not call.has_failure and not call.is_renewed:
+                self._judged[call.caller].note_kept(self.name_of(call), call.key)
         call.is_after_stop = self._is_stopping
         call.is_interrupted = caller.ending is not None and not call.outlasts_ending
         self.changed[call.caller] = None

@@ -1,6 +1,6 @@
 """In the process of a caller: the calls that it has made before a retry (`core/retry/call_offers.py`)."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 
 from meshflow.attempts.earlier_calls import REPEAT_ADVICE, UNDONE
 from meshflow.errors import UsageError
@@ -26,7 +26,11 @@ class EarlierOrder:
         self._has_new_calls = False
         self._keys: dict[str, str] = {}
         """The present keys, by the sites."""
+        self._by_name: dict[str, list[EarlierCall]] = {}
+        self._new_names: set[str] = set()
+        """Those of the new calls that neither wait nor clean up."""
         for call in self.calls:
+            self._by_name.setdefault(call.name, []).append(call)
             if call.is_unrepeatable:
                 self._unrepeatable.setdefault(call.name, set()).add(call.site)
 
@@ -35,7 +39,7 @@ class EarlierOrder:
         ranks = [rank for rank, call in enumerate(self.calls) if call.turn and call.wait is None]
         return sorted(ranks, key=lambda rank: self.calls[rank].turn)
 
-    def complete(self, facts: CallFacts, site: str) -> CallFacts:
+    def complete(self, facts: CallFacts, name: str, site: str) -> CallFacts:
         """Add what is known from before the retry. If a new call comes before kept calls that a clean-up has followed,
         its task refuses to run, and not its caller: the next retry only learns of callers that have made a call."""
         if not self.calls:
@@ -43,7 +47,12 @@ class EarlierOrder:
         earlier = self.call_at(site)
         if earlier is None:
             is_at_setup = self._has_enclosed_calls and not self._has_found_any
-            return replace(facts, lacks_setup=is_at_setup and not facts.may_undo, is_added=not facts.may_undo)
+            return replace(
+                facts,
+                lacks_setup=is_at_setup and not facts.may_undo,
+                earlier_turn=self._replaced_turn(name),
+                is_added=not facts.may_undo,
+            )
         return replace(
             facts,
             lacks_setup=earlier.lacks_setup,
@@ -53,6 +62,11 @@ class EarlierOrder:
             is_added=earlier.is_added,
         )
 
+    def _replaced_turn(self, name: str) -> int:
+        """A new call stands for the only earlier call of its task, unless that was made again."""
+        calls = self._by_name.get(name, ())
+        return calls[0].turn if len(calls) == 1 and calls[0].site not in self._keys else 0
+
     def call_at(self, site: str) -> EarlierCall | None:
         """None: a call with this site is new."""
         return self.calls[self.ranks[site]] if site in self.ranks else None
@@ -61,6 +75,21 @@ class EarlierOrder:
         """The names of the ended calls that were not made again, without waits and clean-ups."""
         ended = [call for call in self.calls if call.has_ended and call.wait is None and not call.may_undo]
         return [call.name for call in ended if call.site not in self._keys]
+
+    def bypassed(self, code_names: Collection[str], is_kept: Callable[[str], bool]) -> list[str]:
+        """The names of the completed calls that the caller has left out on its way from kept calls to new ones. They
+        are not merely deleted or edited: they are still among the `code_names`, or only an answer or a failure can
+        have changed the way."""
+        results = [call for call in self.calls if call.has_ended and call.turn and call.wait is None]
+        found = [self._keys[call.site] for call in results if call.site in self._keys]
+        if not self._new_names or not any(map(is_kept, found)):
+            return []
+        has_lost_answer = any(call.turn and not call.has_ended for call in self.calls)
+        has_left_failure = any(call.has_ended and not call.turn and call.site not in self._keys for call in self.calls)
+        names = [call.name for call in results if call.site not in self._keys]
+        if (has_lost_answer or has_left_failure) and all(map(is_kept, found)):
+            return names
+        return [name for name in names if name in code_names and name not in self._new_names]
 
     def is_behind(self, has_ended: Callable[[str], bool]) -> bool:
         """Whether the caller has made only earlier calls, and not all that had ended have ended again."""
@@ -85,6 +114,8 @@ class EarlierOrder:
             if self._undoing and self._has_found_any and not is_harmless:
                 raise UsageError(f"task {name!r} has a new call: {UNDONE}")
             self._has_new_calls = True
+            if not is_harmless:
+                self._new_names.add(name)
             return None
         self._keys[site] = key
         self._has_found_any = True

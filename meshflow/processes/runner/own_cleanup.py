@@ -48,8 +48,9 @@ class OwnCleanups:
 
     def __init__(self, own_code: Sequence[CodeType], callees: Iterable[str] = ()) -> None:
         self._codes = [code for own in own_code for code in byte_code.nested(own)]
-        self._calling = {*callees}
-        """With the names of the user's functions that refer to them."""
+        self._callees = frozenset(callees)
+        self._calling = {each.co_name for each in self._codes if self._loads_callee(dis.get_instructions(each))}
+        """The names of the user's functions that refer to callees, or to such functions."""
         while new := {each.co_name for each in self._codes if self._calling & {*each.co_names}} - self._calling:
             self._calling |= new
         self._acting: set[str] = set()
@@ -143,12 +144,19 @@ class OwnCleanups:
                     flow = ControlFlow(code)
                     yield from ((code, step) for at, step in enumerate(flow.steps) if self._cleans_up(flow, at))
 
+    def _leads_to_call(self, flow: ControlFlow, index: int) -> bool:
+        return self._loads_callee(flow.statement(index)) or not self._calling.isdisjoint(_names_in(flow, index))
+
+    def _loads_callee(self, steps: Iterable[dis.Instruction]) -> bool:
+        """An attribute may have the name of a task, as in `os.close`."""
+        return any(step.opname == "LOAD_GLOBAL" and step.argval in self._callees for step in steps)
+
     def _cleans_up(self, flow: ControlFlow, index: int) -> bool:
         if not flow.steps[index].opname.startswith(("CALL", "STORE_ATTR", "STORE_SUBSCR")):
             return False
         statement = flow.statement(index)
         names = _names_in(flow, index)
-        if not self._calling.isdisjoint(names) or _releases_own_file(flow, index):
+        if self._leads_to_call(flow, index) or _releases_own_file(flow, index):
             return False
         is_passive = not _PASSIVE.isdisjoint(names) or statement[-1].opname == "RAISE_VARARGS"
         if is_passive and not any(code.co_name in names for code in self._codes):
@@ -212,7 +220,7 @@ class OwnCleanups:
         if not is_call and opname != "STORE_ATTR":
             return False
         names = _names_in(flow, index)
-        if not self._calling.isdisjoint(names) or _releases_own_file(flow, index):
+        if self._leads_to_call(flow, index) or _releases_own_file(flow, index):
             return False
         is_statement = not is_call or flow.is_discarded(index)
         return (is_statement and _HARMLESS.isdisjoint(names)) or not self._acting.isdisjoint(names)

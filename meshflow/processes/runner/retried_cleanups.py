@@ -1,7 +1,6 @@
 """Compares the clean-up calls of the running task with those that it has made before a retry."""
 
-from collections.abc import Iterator
-
+from meshflow.interpreter import byte_code
 from meshflow.processes.runner.call_describer import CallDescriber
 from meshflow.processes.runner.call_roles import Checkpoint
 from meshflow.processes.runner.ended_calls import EndedCalls
@@ -18,23 +17,31 @@ class RetriedCleanups:
         self._known: dict[str, Checkpoint] = {}
         """The keys of the calls that had cleaned up before the retry, with their places."""
 
-    def add(self, key: str, site: str) -> None:
-        """The current thread makes a call that may undo others."""
+    def add(self, key: str, site: str, *, may_undo: bool) -> None:
+        """The current thread makes a call that is no wait."""
         earlier = self._ends.earlier.call_at(site)
         if earlier is None:
-            self._has_new = True
-        elif earlier.may_undo:
+            self._has_new |= may_undo
+        elif earlier.has_cleanups or (may_undo and earlier.may_undo):
             self._known[key] = Checkpoint.here()
 
-    def skipped_calls(self) -> Iterator[Note]:
-        """A new clean-up may undo calls that the task has not made again, as a refund does with a shipped order."""
-        for name in self._ends.earlier.left_behind()[:1] if self._has_new else ():
-            yield Note(Topic.SKIPPED_CALL, repr(name), name)
+    def skipped_calls(self) -> list[Note]:
+        """A new clean-up may undo calls that the task has not made again, as a refund does with a shipped order. And a
+        call that is left out may have undone a kept one, without looking like a clean-up."""
+        earlier = self._ends.earlier
+        names = earlier.left_behind() if self._has_new else []
+        if earlier.calls and not names:
+            codes = [code for own in self._describer.own_code for code in byte_code.nested(own)]
+            names = earlier.bypassed({name for code in codes for name in code.co_names}, self._is_kept)
+        return [Note(Topic.SKIPPED_CALL, repr(name), name) for name in names[:1]]
+
+    def _is_kept(self, key: str) -> bool:
+        end = self._ends.by_key.get(key)
+        return end is not None and end.is_kept
 
     def repeated_setups(self) -> list[Note]:
         """The task's own code has run again, and a kept clean-up has not undone that."""
-        ends = self._ends.by_key
-        kept = [place for key, place in [*self._known.items()] if key in ends and ends[key].is_kept]
+        kept = [place for key, place in [*self._known.items()] if self._is_kept(key)]
         if not kept:
             return []
         from meshflow.processes.runner.own_cleanup import setups_before  # Most callers do not need it.

@@ -275,7 +275,7 @@ class TaskCaller:
         facts = self._describer.facts(call, role, self._now())
         if role.has_handlers and self._with_effects and not call.is_wait and (blocks := self._checkpoint.blocks):
             facts = replace(facts, own_cleanup=self._own_cleanups.place_in_blocks(blocks))
-        facts = self._ends.earlier.complete(facts, identity.site)
+        facts = self._ends.earlier.complete(facts, call.dag.result_task, identity.site)
         return self._requests.request(call, identity, fingerprints, facts)
 
     def _find_or_start(
@@ -297,9 +297,9 @@ class TaskCaller:
             else:
                 name = end.name
             self._track(key, call)
-            if role.may_undo and not call.is_wait:
-                self._has_undone = True
-                self._retried_cleanups.add(key, identity.site)
+            if not call.is_wait:
+                self._has_undone |= role.may_undo
+                self._retried_cleanups.add(key, identity.site, may_undo=role.may_undo)
             if role.has_handlers and not role.is_cleanup:
                 self._guarded.add(key, call.dag.result_task)
         if role.has_handlers and not role.is_cleanup and is_last_call_of(self._task_code):
@@ -606,8 +606,8 @@ class TaskCaller:
     def _warn_of_retried_cleanups(self) -> None:
         with _unobserved():
             notes = self._retried_cleanups.repeated_setups()
-        if self._owner.refusal is None and not self._owner.is_told_to_end:
-            notes += self._retried_cleanups.skipped_calls()
+            if self._owner.refusal is None and not self._owner.is_told_to_end:
+                notes += self._retried_cleanups.skipped_calls()
         for note in notes:
             self._owner.warn(note)
 
