@@ -34,6 +34,10 @@ class CallFacts(Struct, tag=240):
     is_added: bool = False
     """Its `turn`, `answer_turn` and `is_added` in `EarlierCall`. A call that is new in this retry is added too, and has
     the turn of the call that it replaces, if any."""
+    read_digest: str = ""
+    """Of all files that the caller itself has read so far."""
+    has_other_reads: bool = False
+    """Whether that differs from the one in `EarlierCall`."""
 
 
 class PastCall(Struct, tag=241):

@@ -60,6 +60,11 @@ class ValueWait(Struct, tag=176):
     """Of its value; 0: unknown."""
 
     @property
+    def is_from_earlier_run(self) -> bool:
+        """Whether it has a value that a retry has kept."""
+        return self.value is not None and (self.seq < 0 or self.value.context not in ("", self.id))
+
+    @property
     def subject(self) -> str:
         """The name, and what the wait is about, for a sentence."""
         return f"{self.name!r} about {self.about!r}" if self.about else repr(self.name)

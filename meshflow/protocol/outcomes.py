@@ -155,6 +155,7 @@ class Topic(Enum):
     KILLED_CLEANUP = "killed_cleanup"
     OWN_CLEANUP = "own_cleanup"
     OWN_SETUP = "own_setup"
+    KEPT_APPROVAL = "kept_approval"
     REPEATED = "repeated"
     OVERRIDDEN = "overridden"
     TWICE = "twice"

@@ -293,3 +293,65 @@ def test_a_changed_draft_that_starts_after_its_review_needs_a_new_approval(story
     Path("flow.py").write_text(Path("flow.py").read_text().replace(old, new))
     story.run = story.run.retry()
     assert questions(story) == ["the draft"]
+
+
+FROM_FILE = """
+@task
+def draft():
+    Path("out").write_text(Path("in").read_text())
+    return "out"
+
+@task
+def prepare():
+    return draft().result()
+
+@task
+def review():
+    return wait_for("ok", about="the draft").result()
+
+@task
+def root(folder, x):
+    {body}
+    act(folder, "publish").result()
+"""
+WAIT = "wait_for('ok', about='the draft'"
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        f"draft().result(); {WAIT}).result()",
+        f"{WAIT}, after=draft()).result()",
+        "prepare().result(); review().result()",
+        f"Path('in').read_text(); {WAIT}).result()",
+        "Path('in').read_text(); review().result()",
+    ],
+)
+def test_a_changed_file_needs_a_new_approval_although_no_result_changes(story, body):
+    Path("in").write_text("A")
+    story.start(FROM_FILE.format(body=body))
+    assert story.finish(ok=True) is State.COMPLETED
+    Path("in").write_text("BB")
+    story.run = story.run.retry()
+    assert questions(story) == ["the draft"]
+    assert (story.finish(ok=True), story.retry(again=["act"])) == (State.COMPLETED, State.COMPLETED)
+
+
+def test_a_wait_that_begins_before_a_changed_draft_is_reported(story):
+    Path("in").write_text("A")
+    story.start(FROM_FILE.format(body=f"answer = {WAIT}); draft().result(); answer.result()"))
+    story.reach("draft")
+    story.mesh.work_until(lambda: "draft" not in open_tasks(story.run))
+    assert story.finish(ok=True) is State.COMPLETED
+    Path("in").write_text("BB")
+    assert story.retry() is State.COMPLETED
+    assert "kept an approval beside a new result of 'draft'" in story.warnings
+
+
+def test_one_of_several_waits_can_be_asked_again(story):
+    (story.ledger.folder / "repaired").touch()
+    story.start(INVOICES)
+    story.run.send("ok", True)
+    assert story.finish(ok=True) is State.COMPLETED
+    story.run = story.run.retry(again=["ok_2"])
+    assert questions(story) == ["invoice 2"]

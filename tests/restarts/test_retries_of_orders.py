@@ -1,6 +1,5 @@
 """A retry of orders ships none unpaid, and settles none twice, unless it says so."""
 
-import warnings
 from pathlib import Path
 
 import pytest
@@ -78,6 +77,7 @@ def root(folder, x):
         {before}
         process(folder, order).result()
 """
+KEPT_ROUNDS = "load runs again, but finished calls of process are kept"
 
 
 @pytest.mark.parametrize("failure_count", [1, 2])
@@ -86,10 +86,13 @@ def test_a_batch_repeats_its_setup_but_no_finished_order(story, failure_count):
     story.start(TASKS + BATCH.format(before="pass"))
     assert story.finish() is State.FAILED
     for _ in range(1, failure_count):
-        assert story.retry() is State.FAILED
+        with pytest.warns(UserWarning, match=KEPT_ROUNDS):
+            assert story.retry() is State.FAILED
     before = story.effects
     (story.ledger.folder / "brokenB").unlink()
-    assert (story.retry(), story.effects) == (State.COMPLETED, f"{before} load chargeB shipB chargeC shipC")
+    with pytest.warns(UserWarning, match=KEPT_ROUNDS):
+        assert story.retry() is State.COMPLETED
+    assert story.effects == f"{before} load chargeB shipB chargeC shipC"
     assert story.effects.count("shipA") == 1
 
 
@@ -101,32 +104,13 @@ def test_rounds_with_a_setup_of_their_own_all_repeat(story):
     assert (story.retry(), story.effects) == (State.FAILED, f"{before} {before}")
 
 
-SERIAL = """
-@task
-def mail(order):
-    return 1
-
-@task
-def process(folder, order):
-    if wait_for("ok", about=order).result():
-        ship(folder, order).result()
-    mail(order).result()
-
-@task
-def root(folder, x):
-    for order in "AB":
-        process(folder, order).result()
-"""
-
-
-def test_an_edit_after_the_approvals_reopens_no_order(story):
-    story.start(TASKS + SERIAL)
-    story.run.send("ok", True)
+def test_another_answer_is_reported_without_a_call_before_the_wait(story):
+    source = REJECTED.replace('    act(folder, "charge").result()\n', "")
+    story.start(TASKS + source.format(refund="refund(folder)", ship="ship(folder)"))
     assert story.finish(ok=True) is State.COMPLETED
-    Path("flow.py").write_text(Path("flow.py").read_text().replace("return 1", "return 2"))
-    story.run = story.run.retry()
-    story.mesh.work_until(lambda: story.run.waits() or story.mesh.has_ended(story.run))
-    assert (story.run.state, story.effects) == (State.COMPLETED, "shipA shipB")
+    story.run = story.run.retry(again=["ok"])
+    assert (story.finish(ok=False), story.effects) == (State.COMPLETED, "ship refund")
+    assert "which had called 'ship'" in story.warnings
 
 
 EXPIRING = """
@@ -159,11 +143,8 @@ def test_an_expired_approval_can_be_asked_again_and_needs_no_cleanup_by_hand(sto
 def test_the_plan_reports_a_failed_refund_at_the_normal_end_of_a_block(story):
     story.start(TASKS + EXPIRING.replace("refund(folder)", "decline(folder)"))
     assert story.finish() is State.FAILED
-    with warnings.catch_warnings(record=True) as caught:
-        warnings.simplefilter("always")
-        story.run = story.run.retry()
-    assert any("The clean-up of root has not finished" in str(each.message) for each in caught)
-    story.finish()
+    with pytest.warns(UserWarning, match="The clean-up of root has not finished"):
+        story.retry()
 
 
 SIBLINGS = """
@@ -195,3 +176,15 @@ def test_a_review_in_a_workflow_asks_again_like_a_wait(story):
     story.run = story.run.retry()
     story.mesh.work_until(lambda: story.run.waits() or story.mesh.has_ended(story.run))
     assert [wait.about for wait in story.run.waits()] == ["the draft"]
+
+
+def test_a_review_that_has_acted_on_its_answer_keeps_it_with_a_warning(story):
+    source = SIBLINGS.replace("review()", "review(folder)").replace(
+        'return wait_for("ok", about="the draft").result()', 'wait_for("ok").result(); act(folder, "ship").result()'
+    )
+    story.start(source.replace("publish(folder, draft(), review(folder))", "draft(), review(folder)"), footer="")
+    story.reach("ok")
+    story.mesh.work_until(lambda: "draft" not in open_tasks(story.run))
+    assert story.finish(ok=True) is State.COMPLETED
+    with pytest.warns(UserWarning, match="review keeps its approval, although draft runs again"):
+        assert (story.retry(again=["draft"]), story.effects) == (State.COMPLETED, "ship")

@@ -5,6 +5,7 @@ from collections.abc import Iterator, Sequence
 
 from meshflow.core.owner.loans import Loans
 from meshflow.core.owner.owner_settings import OwnerSettings
+from meshflow.core.owner.wait_contexts import is_beside_open_step
 from meshflow.core.run.dagrun import DagRun
 from meshflow.core.run.holders import may_have_instrument
 from meshflow.core.run.task_calls import Caller, decode_spec
@@ -53,7 +54,7 @@ class CallAdmission:
         definition = request.spec, request.payloads, arguments, names
         has_instrument = bool(lent) and may_have_instrument(fold.calls, task)
         kept_wait = request.kept_wait
-        if kept_wait is not None and (has_instrument or fold.calls.may_see_new_result(task)):
+        if kept_wait is not None and (has_instrument or self._may_have_new_subject(request, task)):
             kept_wait = None
         return TaskCalled(
             task,
@@ -66,6 +67,10 @@ class CallAdmission:
             write_loans(lent),
             request.facts,
         )
+
+    def _may_have_new_subject(self, request: StartCall, task: int) -> bool:
+        has_other_reads = request.facts is not None and request.facts.has_other_reads
+        return has_other_reads or self._fold.calls.may_see_new_result(task) or is_beside_open_step(self._fold, task)
 
     def _is_wanted(self, request: StartCall, task: int, caller: Caller, *, is_cleanup: bool) -> bool:
         if request.facts is not None and request.facts.is_cleanup:

@@ -1,18 +1,22 @@
 """The *context* of a wait that a task has called: a digest of all that a person may have judged before sending a value.
 
 The context has the place of the wait among the calls, the code and arguments of the earlier calls of its callers, and
-the results that these callers have so far. In a retry, only a wait with the same context gets the same value again.
+the results that these callers have so far, with the files that were read for them. In a retry, only a wait with the
+same context gets the same value again.
 Large results have other keys in each run, and parallel calls may end in another order. Then the wait asks again.
 A wait has no context if a call is still open that the person may judge too (`core/run/judged_calls.py`).
 """
 
 from collections import deque
+from collections.abc import Iterable
 
 from meshflow.core.retry.changes import ARGUMENT
 from meshflow.core.run.dagrun import DagRun
 from meshflow.core.run.task_calls import Call, translate
 from meshflow.ids import short_digest
+from meshflow.protocol import dependencies
 from meshflow.protocol.graph import OF_LISTS
+from meshflow.protocol.task_calls import CHECKED_KINDS
 
 
 class WaitContexts:
@@ -36,13 +40,16 @@ class WaitContexts:
         if (call := fold.calls.of_task.get(task)) is None:
             return ""
         self._read_new_calls()
-        if any(map(self._is_beside_open_call, fold.calls.calls_above(task))):
+        if any(map(self._is_beside_open_call, fold.calls.calls_above(task))) or is_beside_open_step(fold, task):
             return ""
         parents = [each for parent, _ in fold.parents(task) for each in (parent, *fold.instances(parent))]
         parts: list[object] = [call.path, call.key, translate(fold.tasks.names[task], call.local_names)]
         parts += [fold.ends[each].value for each in parents if each in fold.ends]
+        parts += self._files_of(parents)
         while call is not None:
             parts += [self._made_before[call.result], self._results_of(call.caller)]
+            parts += [call.facts.read_digest] if call.facts is not None and call.facts.read_digest else []
+            parts += self._files_of(self._ended_steps(call))
             task, call = call.caller, fold.calls.of_task.get(call.caller)
         fingerprint = fold.tasks.shapes[task].fingerprint
         ingredients = (fold.spec.ingredients or {}).get(fingerprint)
@@ -72,12 +79,48 @@ class WaitContexts:
         (count, digest), ended = self._results.get(caller, (0, "")), self._fold.calls.callers[caller].ended
         for call in ended[count:]:
             if not self._fold.tasks.shapes[call.result].wait_name:  # In a retry, waits end much earlier.
-                digest = _digest(digest, call.key, self._values_of(call))
+                digest = _digest(digest, call.key, self._values_of(call), *self._files_of(call.tasks))
         self._results[caller] = len(ended), digest
         return digest
 
+    def _files_of(self, tasks: Iterable[int]) -> list[str]:
+        """The states of the files that these tasks and those below them have read. A draft may only return a path."""
+        calls = self._fold.calls
+        states: list[str] = []
+        worklist = [*tasks]
+        for task in worklist:
+            if task in calls.records:
+                record = dependencies.decode(calls.records[task][1])
+                states += [each.state for each in record.dependencies if each.kind in CHECKED_KINDS]
+            worklist += self._fold.instances(task)
+            for call in calls.callers[task].made if task in calls.callers else ():
+                worklist += call.tasks
+        return states
+
+    def _ended_steps(self, call: Call) -> list[int]:
+        return [task for task in call.tasks if self._fold.states[task].is_final and not self._fold.is_split(task)]
+
     def _values_of(self, call: Call) -> list[object]:
         return [self._fold.calls.values.get(each) for each in (call.result, *self._fold.instances(call.result))]
+
+
+def is_beside_open_step(fold: DagRun, task: int) -> bool:
+    """Whether a called workflow in or below which the task is has a step of another task that can run now."""
+    for call in fold.calls.calls_above(task):
+        own_name = _function_name(fold.tasks.names[fold.mapped_of(task)])
+        for step in call.tasks if call.is_workflow else ():
+            spec = fold.tasks.shapes[step]
+            if fold.states[step].is_final or spec.is_builtin or spec.wait_name or _function_name(spec.name) == own_name:
+                continue
+            if all(fold.states[parent].is_final for parent, _ in fold.parents(step)):
+                return True
+        task = call.caller
+    return False
+
+
+def _function_name(task: str) -> str:
+    """Without the numbers that tell its tasks apart."""
+    return task.rstrip("_0123456789")
 
 
 def _digest(*parts: object) -> str:

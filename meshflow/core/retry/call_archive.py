@@ -47,6 +47,7 @@ class _LoggedCall(Struct, frozen=False):
     is_workflow: bool
     turn: int = 0
     answer_turn: int = 0
+    read_digest: str = ""
     is_renewed: bool = False
     """Whether a task in or below it has made a new result."""
 
@@ -137,6 +138,7 @@ class CallArchive:
         is_wait = len(tasks) == 1 and bool(dag.tasks[dag.result].wait_name)
         logged = _LoggedCall(entry.caller, entry.site, entry.is_cleanup, is_wait, dict.fromkeys(tasks), dag.is_workflow)
         logged.turn = self._turn if entry.kept_wait else 0
+        logged.read_digest = "" if entry.facts is None else entry.facts.read_digest
         self._logged.update(dict.fromkeys(tasks, logged))
         if entry.kept_wait is not None:
             self._replayed.update(dict.fromkeys(self._with_calling_tasks(dag.result)))
@@ -204,13 +206,17 @@ class CallArchive:
         if logged.is_wait and row.state is State.COMPLETED and row.task in self._waits:
             call = replace(call, wait=replace(self._waits[row.task], seq=-1))
             self._note_renewal(row.task)
-        if logged.is_wait and row.state is State.COMPLETED and self._table.spec_of(row.task).takes_value:
-            self._note_answer(logged)
         calls[logged.site] = replace(call, has_ended=True)
+        if logged.is_wait and row.state is State.COMPLETED and self._table.spec_of(row.task).takes_value:
+            self._note_answer(row.task)
 
-    def _note_answer(self, wait: _LoggedCall) -> None:
-        for outer in filter(None, map(self._logged.get, self._with_calling_tasks(wait.caller))):
-            outer.answer_turn = max(outer.answer_turn, wait.turn)
+    def _note_answer(self, task: int) -> None:
+        wait = self._logged[task]
+        for logged in filter(None, map(self._logged.get, self._with_calling_tasks(task))):
+            calls = self.calls[self.paths[logged.caller]]
+            calls[logged.site] = replace(calls[logged.site], read_digest=logged.read_digest)
+            if logged is not wait:
+                logged.answer_turn = max(logged.answer_turn, wait.turn)
 
     def _with_calling_tasks(self, task: int) -> Iterator[int]:
         """Any task of the log and its callers, from the nearest."""
@@ -349,6 +355,12 @@ class CallArchive:
     def logged_tasks(self) -> Iterator[tuple[int, EarlierTask]]:
         """The tasks that the old run itself has called, with their numbers."""
         return ((task, self.tasks[self.paths[task]]) for task in self._logged if self.paths[task] in self.tasks)
+
+    def logged_waits(self) -> Iterator[tuple[str, str, str]]:
+        """The name in the old run, the caller and the site of each wait that it has called."""
+        for task, logged in self._logged.items():
+            if logged.is_wait:
+                yield self._table.tasks[task].name, self.paths[logged.caller], logged.site
 
     def with_callers(self, path: str) -> Iterator[EarlierTask]:
         """The task with this path and the tasks above it, without the root."""

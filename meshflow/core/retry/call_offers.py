@@ -59,6 +59,10 @@ class CallOffers:
                 if call.name in names and (root := self._root(caller)) is not None:
                     calls[site] = call.without_answer()
                     yield call.name, root
+        for name, caller, site in archive.logged_waits() if names else ():
+            if name in names and (root := self._root(caller)) is not None:
+                archive.calls[caller][site] = archive.calls[caller][site].without_answer()
+                yield name, root
 
     def _root(self, path: str) -> int | None:
         """The old number of the root; None: the old run has not had this task."""
@@ -103,6 +107,10 @@ class CallOffers:
 
     def doubts(self) -> Iterator[str]:
         """Sentences for the plan."""
+        yield from self.reviews.doubts()
+        for caller, (setup, loop) in self._archive.undone.kept_loops.items():
+            if self._is_open(caller):
+                yield f"{setup} runs again, but finished calls of {loop} are kept; if it resets them, start a new run."
         for name in self._archive.unfinished_cleanups():
             yield f"The clean-up of {name} has not finished; check what it has left undone."
         in_blocks = [place for caller, place in self._archive.cleaning_blocks.items() if self._is_open(caller)]

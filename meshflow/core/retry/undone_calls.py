@@ -34,6 +34,8 @@ class UndoneCalls:
     def __init__(self, tasks: dict[str, EarlierTask], calls: dict[str, dict[str, EarlierCall]]) -> None:
         self.voided: dict[str, str] = {}
         """The paths of the tasks that have lost their results, each with the reason."""
+        self.kept_loops: dict[str, tuple[str, str]] = {}
+        """By the path of a caller, the names of its first call, which repeats, and of the rounds that do not."""
         self._tasks = tasks
         self._calls = calls
         self._children: dict[str, list[str]] = {}
@@ -57,6 +59,10 @@ class UndoneCalls:
         setup = [call for call in made if call.site not in rounds]
         self.void([path for call in setup for path in call.paths if path in self._tasks], CLEANED_UP_BY_CALLEE)
         self._forget_calls(caller, kept=rounds)
+        calls = self._calls[caller]
+        names = [calls[call.site].name for call in setup if not self._tasks.keys().isdisjoint(call.paths)]
+        if names:
+            self.kept_loops[caller] = names[0], calls[next(iter(rounds))].name
 
     def repeat(self, path: str) -> None:
         """The user wants a task to run again. If it has cleaned up, so must its calls. What runs again needs the
@@ -78,6 +84,7 @@ class UndoneCalls:
             self._forget_calls(path)
 
     def _forget_calls(self, caller: str, kept: Collection[str] = ()) -> None:
+        self.kept_loops.pop(caller, None)
         calls = self._calls.get(caller, {})
         for site in [site for site in calls if site not in kept]:
             calls[site] = replace(

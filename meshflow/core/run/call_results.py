@@ -34,7 +34,9 @@ def describe_end(fold: DagRun, call: Call, max_bytes: int, start: int = 0) -> Ca
         if (max_bytes := max_bytes - _VALUE_BYTES - len(value.inline)) < 0:
             break
         values.append(value)
-    return CallEnd(call.key, name, None, is_map, len(results), tuple(values), is_kept=call.is_kept)
+    wait = fold.value_waits.get(call.result)
+    is_kept = call.is_kept if wait is None else wait.is_from_earlier_run
+    return CallEnd(call.key, name, None, is_map, len(results), tuple(values), is_kept=is_kept)
 
 
 def describe_past(fold: DagRun, call: Call) -> PastCall:

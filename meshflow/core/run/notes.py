@@ -104,6 +104,10 @@ WORDINGS = {
         "a retry has kept a finished clean-up, but may have repeated a set-up in the task's own code, at ",
         "if so, clean up by hand, and move the set-up into a called task",
     ),
+    Topic.KEPT_APPROVAL: Wording(
+        "a retry has kept an approval beside a new result of ",
+        "if the approval was about that result, check what has followed, and give the wait after=",
+    ),
     Topic.BLOCKED_CLEANUP: Wording("a deadlock has kept these tasks from cleaning up: ", "do their work by hand"),
     Topic.EXCLUDED: Wording(
         "tasks have run although an Action has excluded them: ",

@@ -188,11 +188,9 @@ class Caller(Struct, frozen=False):
     has_started_afresh: bool = False
     """Whether a retry has, after a clean-up."""
     has_renewal: bool = False
-    """Whether a call with `is_renewed` has ended, apart from those with waits below them."""
-    renewed_reviews: dict[str, None] = field(default_factory=dict)
-    """The names of these."""
-    redone: list[Call] = field(default_factory=list)
-    """The calls with `is_renewed` that had a result before the retry."""
+    """Whether a call with `is_renewed` has ended."""
+    redone: list[str] = field(default_factory=list)
+    """The keys of the calls with `is_renewed` that had a result before the retry."""
 
     def next_turn(self) -> int:
         """Count an event."""
@@ -280,8 +278,7 @@ class TaskCalls:
         caller.by_key[call.key] = caller.open[call.key] = call
         caller.made.append(call)
         call.made_turn = caller.next_turn()
-        name = dag.local_names[dag.tasks[dag.result].name]
-        call.follows_renewal = caller.has_renewal or any(each != name for each in caller.renewed_reviews)
+        call.follows_renewal = caller.has_renewal or (call.facts is not None and call.facts.has_other_reads)
         self._attach(call)
         if any(task.takes_value for task in dag.tasks.values()):
             for outer in self.calls_above(call.caller):
@@ -290,7 +287,7 @@ class TaskCalls:
             for outer in (call, *self.calls_above(call.caller)):
                 outer.is_repeatable = False
                 self.callers[outer.caller].is_repeatable = False
-            caller.unrepeatable[name] += 1
+            caller.unrepeatable[dag.local_names[dag.tasks[dag.result].name]] += 1
         self.of_task.update(dict.fromkeys(call.tasks, call))
         self.specs.update(dag.tasks)
         if call.facts is not None and (call.facts.earlier_turn or call.facts.answer_turn or call.facts.is_added):
@@ -516,7 +513,7 @@ class TaskCalls:
                 return
             call.is_renewed = True
             if call.facts is not None and call.facts.had_result:
-                self.callers[call.caller].redone.append(call)
+                self.callers[call.caller].redone.append(call.key)
 
     def has_only_replayed(self, task: int) -> bool:
         """Whether all ended calls below the root of any task have kept their results from before a retry, apart from
@@ -530,13 +527,8 @@ class TaskCalls:
 
     def _follows_renewal(self, call: Call) -> bool:
         has_new_parent = any(self.of_task[parent].is_renewed for parent in call.parents)
-        is_beside_redone = any(self._is_subject(each, call) for each in self.callers[call.caller].redone)
+        is_beside_redone = any(key != call.key for key in self.callers[call.caller].redone)
         return call.follows_renewal or has_new_parent or is_beside_redone or (call.is_workflow and call.is_renewed)
-
-    def _is_subject(self, other: Call, call: Call) -> bool:
-        """False for two orders of a batch."""
-        has_own_answer = other.facts is not None and bool(other.facts.answer_turn)
-        return other.key != call.key and not (has_own_answer and self.name_of(other) == self.name_of(call))
 
     def is_replaying(self, task: int) -> bool:
         """See `RetryProgress.is_replaying`, for the root of any task."""
@@ -591,10 +583,7 @@ class TaskCalls:
             caller.outliving.pop(call.key, None)
         call.ended_turn = caller.next_turn()
         call.ended_at = ended_at
-        if call.is_renewed and call.has_wait_below:
-            caller.renewed_reviews[self.name_of(call)] = None
-        elif call.is_renewed:
-            caller.has_renewal = True
+        caller.has_renewal |= call.is_renewed
         if call.caller in self._judged:
             self.ended_judged.append(call.result)
             if not call.has_failure and not call.is_renewed:

@@ -34,6 +34,8 @@ class CallDescriber:
         self._events = observer.events
         self._event_count = len(self._events)
         self._reads: set[str] = set()
+        self._digested_count = 0
+        self._read_digest = ""
         self.seen_failures: dict[str, None] = {}
         """The keys of the failed calls that the task has seen."""
         self._reported_count = 0
@@ -65,6 +67,7 @@ class CallDescriber:
             may_undo=role.may_undo and not call.is_wait,
             is_in_handler=role.is_in_handler,
             reads=self._new_reads(),
+            read_digest=self._digest_of_reads(),
             seen_failures=tuple(islice(reversed(self.seen_failures), new_count)),
         )
 
@@ -74,6 +77,15 @@ class CallDescriber:
         paths = sorted({event.name for event in events if event.kind is Kind.READ} - self._reads)[:_MAX_READS]
         self._reads.update(paths)
         return tuple(paths)
+
+    def _digest_of_reads(self) -> str:
+        """Source files are left out, because an edit of the caller keeps its approvals."""
+        events = self._events[self._digested_count :]
+        self._digested_count += len(events)
+        for event in events:
+            if event.kind is Kind.READ and not event.name.endswith(".py"):
+                self._read_digest = short_digest(f"{self._read_digest} {event.state}".encode())
+        return self._read_digest
 
 
 def _arguments(call: WiredCall) -> Iterator[tuple[str, str, str]]:

@@ -60,6 +60,7 @@ class EarlierOrder:
             earlier_turn=earlier.turn,
             answer_turn=earlier.answer_turn,
             is_added=earlier.is_added,
+            has_other_reads=earlier.read_digest not in ("", facts.read_digest),
         )
 
     def _replaced_turn(self, name: str) -> int:
@@ -77,19 +78,26 @@ class EarlierOrder:
         return [call.name for call in ended if call.site not in self._keys]
 
     def bypassed(self, code_names: Collection[str], is_kept: Callable[[str], bool]) -> list[str]:
-        """The names of the completed calls that the caller has left out on its way from kept calls to new ones. They
-        are not merely deleted or edited: they are still among the `code_names`, or only an answer or a failure can
+        """The names of the completed calls that the caller has left out on its way to new ones. They are
+        not merely deleted or edited: they are still among the `code_names`, or only an answer or a failure can
         have changed the way."""
         results = [call for call in self.calls if call.has_ended and call.turn and call.wait is None]
         found = [self._keys[call.site] for call in results if call.site in self._keys]
-        if not self._new_names or not any(map(is_kept, found)):
-            return []
         has_lost_answer = any(call.turn and not call.has_ended for call in self.calls)
+        if not self._new_names or not (has_lost_answer or any(map(is_kept, found))):
+            return []
         has_left_failure = any(call.has_ended and not call.turn and call.site not in self._keys for call in self.calls)
         names = [call.name for call in results if call.site not in self._keys]
-        if (has_lost_answer or has_left_failure) and all(map(is_kept, found)):
+        if (has_lost_answer or has_left_failure) and found and all(map(is_kept, found)):
             return names
         return [name for name in names if name in code_names and name not in self._new_names]
+
+    def renewed_before_answer(self, is_kept: Callable[[str], bool]) -> list[str]:
+        """The names of the calls that had ended before an answer which the caller has got again, and are not kept."""
+        answers = [call.turn for call in self.calls if call.wait and is_kept(self._keys.get(call.site, ""))]
+        last = max(answers, default=0)
+        results = [call for call in self.calls if 0 < call.turn < last and call.wait is None and not call.answer_turn]
+        return [call.name for call in results if call.has_ended and not is_kept(self._keys.get(call.site, ""))]
 
     def is_behind(self, has_ended: Callable[[str], bool]) -> bool:
         """Whether the caller has made only earlier calls, and not all that had ended have ended again."""

@@ -38,7 +38,7 @@ from meshflow.processes.runner.elapsed_time import condition_on_elapsed_time, us
 from meshflow.processes.runner.ended_calls import EndedCalls
 from meshflow.processes.runner.guarded_calls import GuardedCalls
 from meshflow.processes.runner.owner_channel import CallClient, CallsRefused, OwnerChannel, RunStopping
-from meshflow.processes.runner.retried_cleanups import RetriedCleanups
+from meshflow.processes.runner.retry_warnings import RetryWarnings
 from meshflow.protocol.outcomes import Cause, Note, Outcome, Topic
 from meshflow.protocol.records import State, Value
 from meshflow.protocol.requests import GetBlob
@@ -119,7 +119,7 @@ class TaskCaller:
         self._awaited_keys: set[str] = set()
         self._forwarded = ""
         self._describer = CallDescriber(task)
-        self._retried_cleanups = RetriedCleanups(self._ends, self._describer)
+        self._retry_warnings = RetryWarnings(self._ends, self._describer)
         self._task_code = code_of(task)
         self._deferred = DeferredCalls()
         self._library_deadline = ""
@@ -296,10 +296,11 @@ class TaskCaller:
                 name = self._start_checked(call, replace(pack(), key=key), data, is_repeated=key != identity.key)
             else:
                 name = end.name
+            is_beside_wait = bool(self._unseen_answers)
             self._track(key, call)
             if not call.is_wait:
                 self._has_undone |= role.may_undo
-                self._retried_cleanups.add(key, identity.site, may_undo=role.may_undo)
+                self._retry_warnings.add(key, identity.site, may_undo=role.may_undo, is_beside_wait=is_beside_wait)
             if role.has_handlers and not role.is_cleanup:
                 self._guarded.add(key, call.dag.result_task)
         if role.has_handlers and not role.is_cleanup and is_last_call_of(self._task_code):
@@ -573,7 +574,7 @@ class TaskCaller:
         self.await_cleanups(has_completed=ended.state is State.COMPLETED)
         if self._replay is not None and self._owner.refusal is None:
             self._replay.finish(has_returned=ended.state is State.COMPLETED)
-        self._warn_of_retried_cleanups()
+        self._warn_of_retry()
         if ended.state is State.COMPLETED:
             self._warn_of_leftovers()
             ended = self._with_kept_calls(ended)
@@ -603,11 +604,12 @@ class TaskCaller:
         summary = f"its retry has not repeated {next(iter(names))!r}{more}"
         return replace(ended, outcome=ended.outcome.with_summary(summary))
 
-    def _warn_of_retried_cleanups(self) -> None:
+    def _warn_of_retry(self) -> None:
         with _unobserved():
-            notes = self._retried_cleanups.repeated_setups()
+            notes = self._retry_warnings.repeated_setups()
             if self._owner.refusal is None and not self._owner.is_told_to_end:
-                notes += self._retried_cleanups.skipped_calls()
+                notes += self._retry_warnings.skipped_calls()
+                notes += self._retry_warnings.kept_approvals()
         for note in notes:
             self._owner.warn(note)
 

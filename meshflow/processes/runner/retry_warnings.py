@@ -1,4 +1,4 @@
-"""Compares the clean-up calls of the running task with those that it has made before a retry."""
+"""Compares the calls of the running task with those that it has made before a retry, and warns of their effects."""
 
 from meshflow.interpreter import byte_code
 from meshflow.processes.runner.call_describer import CallDescriber
@@ -7,18 +7,20 @@ from meshflow.processes.runner.ended_calls import EndedCalls
 from meshflow.protocol.outcomes import Note, Topic
 
 
-class RetriedCleanups:
+class RetryWarnings:
     """For one attempt. Outside of a retry, it has no notes."""
 
     def __init__(self, ends: EndedCalls, describer: CallDescriber) -> None:
         self._ends = ends
         self._describer = describer
         self._has_new = False
+        self._has_call_beside_wait = False
         self._known: dict[str, Checkpoint] = {}
         """The keys of the calls that had cleaned up before the retry, with their places."""
 
-    def add(self, key: str, site: str, *, may_undo: bool) -> None:
-        """The current thread makes a call that is no wait."""
+    def add(self, key: str, site: str, *, may_undo: bool, is_beside_wait: bool) -> None:
+        """The current thread makes a call that is no wait. `is_beside_wait`: it has not seen the answer to one."""
+        self._has_call_beside_wait |= is_beside_wait
         earlier = self._ends.earlier.call_at(site)
         if earlier is None:
             self._has_new |= may_undo
@@ -34,6 +36,11 @@ class RetriedCleanups:
             codes = [code for own in self._describer.own_code for code in byte_code.nested(own)]
             names = earlier.bypassed({name for code in codes for name in code.co_names}, self._is_kept)
         return [Note(Topic.SKIPPED_CALL, repr(name), name) for name in names[:1]]
+
+    def kept_approvals(self) -> list[Note]:
+        """A wait may have got its answer before the task has made the call that the person had judged."""
+        names = self._ends.earlier.renewed_before_answer(self._is_kept) if self._has_call_beside_wait else []
+        return [Note(Topic.KEPT_APPROVAL, repr(name), name) for name in names[:1]]
 
     def _is_kept(self, key: str) -> bool:
         end = self._ends.by_key.get(key)
