@@ -54,8 +54,10 @@ class EarlierCall(Struct, tag=211):
     """Whether its completed caller has cleaned up after it, which may have undone the calls around it."""
     answer_turn: int = 0
     """The `turn` of the last answer to a wait below it; 0: there is none."""
+    was_answered: bool = False
+    """Whether it, or a wait below it, has ever got a value."""
     read_digest: str = ""
-    """That of its `CallFacts` when it, or a wait below it, was last answered."""
+    """That of its `CallFacts` when this last happened."""
     has_cleanups: bool = False
     """Whether it has completed after a clean-up of its own."""
     is_added: bool = False

@@ -314,6 +314,11 @@ def root(folder, x):
     {body}
     act(folder, "publish").result()
 """
+DECLINE_ONCE = """
+@task
+def decline_once(folder):
+    assert Path(folder, "repaired").exists()
+"""
 WAIT = "wait_for('ok', about='the draft'"
 
 
@@ -355,3 +360,21 @@ def test_one_of_several_waits_can_be_asked_again(story):
     assert story.finish(ok=True) is State.COMPLETED
     story.run = story.run.retry(again=["ok_2"])
     assert questions(story) == ["invoice 2"]
+
+
+@pytest.mark.parametrize(
+    "steps",
+    ["review(), review()", "review(after=draft()), review(after=draft())", "wait_for('ok', after=draft()), prepare()"],
+)
+def test_an_unchanged_called_workflow_keeps_its_approvals(story, steps, monkeypatch):
+    monkeypatch.setattr("meshflow.core.owner.jobs._MAX_CHAIN_BLOB_BYTES", -1)  # This mesh cannot run chains.
+    Path("in").write_text("A")
+    source = FROM_FILE.format(body="steps().result(); decline_once(folder).result()") + DECLINE_ONCE
+    story.start(source + f"@workflow\ndef steps():\n    return {steps}\n")
+    story.run.send("ok", True)
+    if "review" in steps:
+        story.run.send("ok", True)
+    assert story.finish() is State.FAILED
+    (story.ledger.folder / "repaired").touch()
+    story.run = story.run.retry()
+    assert (questions(story), story.run.state) == ([], State.COMPLETED)

@@ -188,3 +188,31 @@ def test_a_review_that_has_acted_on_its_answer_keeps_it_with_a_warning(story):
     assert story.finish(ok=True) is State.COMPLETED
     with pytest.warns(UserWarning, match="review keeps its approval, although draft runs again"):
         assert (story.retry(again=["draft"]), story.effects) == (State.COMPLETED, "ship")
+
+
+ROWS = """
+@task
+def drafts():
+    Path("text").write_text("v1")
+    return ["text"]
+
+@task
+def review(path):
+    return wait_for("ok", about=path).result()
+
+@workflow
+def main(folder: str):
+    return review.map(drafts())
+"""
+
+
+def test_each_retry_reports_the_approval_that_a_row_keeps(story):
+    story.start(ROWS, footer="")
+    assert story.finish(ok=True) is State.COMPLETED
+    for _ in range(2):
+        with pytest.warns(UserWarning, match="may keep its approval, although drafts runs again"):
+            assert story.retry(again=["drafts"]) is State.COMPLETED
+    with pytest.warns(UserWarning, match="may keep its approval"):
+        story.run = story.run.retry(again=["drafts", "ok"])
+    story.mesh.work_until(lambda: story.run.waits() or story.mesh.has_ended(story.run))
+    assert [wait.about for wait in story.run.waits()] == ["text"]

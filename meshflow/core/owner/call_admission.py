@@ -4,8 +4,8 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 
 from meshflow.core.owner.loans import Loans
+from meshflow.core.owner.open_steps import OpenSteps
 from meshflow.core.owner.owner_settings import OwnerSettings
-from meshflow.core.owner.wait_contexts import is_beside_open_step
 from meshflow.core.run.dagrun import DagRun
 from meshflow.core.run.holders import may_have_instrument
 from meshflow.core.run.task_calls import Caller, decode_spec
@@ -24,6 +24,7 @@ class CallAdmission:
         self._fold = fold
         self._loans = loans
         self._settings = settings
+        self._steps = OpenSteps(fold)
         self._taken = dict.fromkeys(fold.tasks.names)
         self._counts: Counter[str] = Counter()
         self._endless: dict[int, dict[str, None]] = {}
@@ -70,7 +71,7 @@ class CallAdmission:
 
     def _may_have_new_subject(self, request: StartCall, task: int) -> bool:
         has_other_reads = request.facts is not None and request.facts.has_other_reads
-        return has_other_reads or self._fold.calls.may_see_new_result(task) or is_beside_open_step(self._fold, task)
+        return has_other_reads or self._fold.calls.may_see_new_result(task) or self._steps.is_beside_open_step(task)
 
     def _is_wanted(self, request: StartCall, task: int, caller: Caller, *, is_cleanup: bool) -> bool:
         if request.facts is not None and request.facts.is_cleanup:

@@ -10,6 +10,7 @@ A wait has no context if a call is still open that the person may judge too (`co
 from collections import deque
 from collections.abc import Iterable
 
+from meshflow.core.owner.open_steps import OpenSteps
 from meshflow.core.retry.changes import ARGUMENT
 from meshflow.core.run.dagrun import DagRun
 from meshflow.core.run.task_calls import Call, translate
@@ -24,6 +25,7 @@ class WaitContexts:
 
     def __init__(self, fold: DagRun) -> None:
         self._fold = fold
+        self._steps = OpenSteps(fold)
         self._task_count = len(fold.spec.tasks)
         self._made: dict[int, str] = {}
         """For each caller, the digest of its calls."""
@@ -40,16 +42,15 @@ class WaitContexts:
         if (call := fold.calls.of_task.get(task)) is None:
             return ""
         self._read_new_calls()
-        if any(map(self._is_beside_open_call, fold.calls.calls_above(task))) or is_beside_open_step(fold, task):
+        if any(map(self._is_beside_open_call, fold.calls.calls_above(task))) or self._steps.is_beside_open_step(task):
             return ""
         parents = [each for parent, _ in fold.parents(task) for each in (parent, *fold.instances(parent))]
         parts: list[object] = [call.path, call.key, translate(fold.tasks.names[task], call.local_names)]
         parts += [fold.ends[each].value for each in parents if each in fold.ends]
-        parts += self._files_of(parents)
         while call is not None:
             parts += [self._made_before[call.result], self._results_of(call.caller)]
             parts += [call.facts.read_digest] if call.facts is not None and call.facts.read_digest else []
-            parts += self._files_of(self._ended_steps(call))
+            parts += self._files_of(parent for parent, _ in fold.parents(task) if not fold.is_split(parent))
             task, call = call.caller, fold.calls.of_task.get(call.caller)
         fingerprint = fold.tasks.shapes[task].fingerprint
         ingredients = (fold.spec.ingredients or {}).get(fingerprint)
@@ -97,30 +98,8 @@ class WaitContexts:
                 worklist += call.tasks
         return states
 
-    def _ended_steps(self, call: Call) -> list[int]:
-        return [task for task in call.tasks if self._fold.states[task].is_final and not self._fold.is_split(task)]
-
     def _values_of(self, call: Call) -> list[object]:
         return [self._fold.calls.values.get(each) for each in (call.result, *self._fold.instances(call.result))]
-
-
-def is_beside_open_step(fold: DagRun, task: int) -> bool:
-    """Whether a called workflow in or below which the task is has a step of another task that can run now."""
-    for call in fold.calls.calls_above(task):
-        own_name = _function_name(fold.tasks.names[fold.mapped_of(task)])
-        for step in call.tasks if call.is_workflow else ():
-            spec = fold.tasks.shapes[step]
-            if fold.states[step].is_final or spec.is_builtin or spec.wait_name or _function_name(spec.name) == own_name:
-                continue
-            if all(fold.states[parent].is_final for parent, _ in fold.parents(step)):
-                return True
-        task = call.caller
-    return False
-
-
-def _function_name(task: str) -> str:
-    """Without the numbers that tell its tasks apart."""
-    return task.rstrip("_0123456789")
 
 
 def _digest(*parts: object) -> str:

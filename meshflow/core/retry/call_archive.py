@@ -214,7 +214,7 @@ class CallArchive:
         wait = self._logged[task]
         for logged in filter(None, map(self._logged.get, self._with_calling_tasks(task))):
             calls = self.calls[self.paths[logged.caller]]
-            calls[logged.site] = replace(calls[logged.site], read_digest=logged.read_digest)
+            calls[logged.site] = replace(calls[logged.site], was_answered=True, read_digest=logged.read_digest)
             if logged is not wait:
                 logged.answer_turn = max(logged.answer_turn, wait.turn)
 

@@ -59,12 +59,19 @@ class OutdatedReviews:
     def _rows_after_new_results(self) -> Iterator[tuple[int, int]]:
         """A row of a map is kept if it gets the same inputs, although these may only be paths or IDs."""
         history = self._dag.history
-        rows = [root for root in self._callers if history.place(root)[1] is not None and not self._dag.keeps(root)]
+        rows = [
+            root
+            for path, root in self._roots.items()
+            if history.place(root)[1] is not None and not self._dag.keeps(root) and self._was_answered(path)
+        ]
         first_rows = {history.place(root)[0]: root for root in reversed(rows) if history.keepable_end(root)}
         for edge in self._dag.old_spec.edges if first_rows else ():
             is_remade = history.keepable_end(edge.parent) is not None and not self._dag.keeps(edge.parent)
             if edge.child in first_rows and is_remade:
                 yield first_rows[edge.child], edge.parent
+
+    def _was_answered(self, path: str) -> bool:
+        return any(call.was_answered for call in self._archive.calls.get(path, {}).values())
 
     def _outdated(self) -> Iterator[tuple[int, int]]:
         """The reviews without parents that have ended after a result that is made again, each with that task."""
