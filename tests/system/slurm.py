@@ -137,7 +137,10 @@ def running_slurm(lab: Lab, *, login_runs_jobs: bool = False) -> Iterator[Slurm]
         def has_ended() -> bool:
             return any(each.poll() is not None for each in daemons)
 
-        eventually(lambda: has_ended() or "idle" in slurm.run("sinfo", "--noheader", "--format=%T").split(), "Slurm")
+        def are_all_idle() -> bool:
+            return set(slurm.run("sinfo", "--noheader", "--format=%T").split()) == {"idle"}
+
+        eventually(lambda: has_ended() or are_all_idle(), "Slurm")
         if has_ended():
             pytest.skip(needs("slurm", f"it cannot start here: {slurm.logs()[-500:]}"))
         try:
