@@ -141,7 +141,7 @@ class CallEnd(Struct, tag=197):
     has_too_many_files: bool = False
     """Whether `files` is left out for its size."""
     is_kept: bool = False
-    """Whether it, or a clean-up below it, has a result from before a retry."""
+    """Whether it, or a clean-up or wait below it, has a result from before a retry."""
 
 
 class CallEnds(Struct, tag=198):

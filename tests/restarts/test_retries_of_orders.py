@@ -41,6 +41,26 @@ def test_another_answer_reports_the_refund_that_it_leaves_behind(story, calls):
     assert "has taken another path" in story.warnings
 
 
+def settle_with_called_review(story, is_approved):
+    source = REJECTED.format(refund="act(folder, 'refund')", ship="act(folder, 'ship')")
+    review = "@task\ndef review():\n    return wait_for('ok').result()\n"
+    story.start(TASKS + review + source.replace('wait_for("ok")', "review()"))
+    assert story.finish(ok=is_approved) is State.COMPLETED
+
+
+def test_another_answer_in_a_called_task_is_reported(story):
+    settle_with_called_review(story, False)
+    story.run = story.run.retry(again=["ok"])
+    assert (story.finish(ok=True), story.effects) == (State.COMPLETED, "charge refund ship")
+    assert "has taken another path" in story.warnings
+
+
+def test_an_edit_after_a_kept_answer_is_no_other_path(story):
+    settle_with_called_review(story, True)
+    assert story.retry("'ship'", "'send'") is State.COMPLETED
+    assert "another path" not in story.warnings
+
+
 def test_a_corrected_argument_reports_the_refund_that_it_leaves_behind(story):
     story.start(TASKS + REJECTED.format(refund="refund(folder)", ship="ship(folder, '', 'nowhere')"))
     assert story.finish(ok=True) is State.COMPLETED

@@ -35,7 +35,7 @@ def describe_end(fold: DagRun, call: Call, max_bytes: int, start: int = 0) -> Ca
             break
         values.append(value)
     wait = fold.value_waits.get(call.result)
-    is_kept = call.is_kept if wait is None else wait.is_from_earlier_run
+    is_kept = fold.calls.has_kept_result(call) if wait is None else wait.is_from_earlier_run
     return CallEnd(call.key, name, None, is_map, len(results), tuple(values), is_kept=is_kept)
 
 

@@ -314,6 +314,10 @@ class TaskCalls:
         """Those of the calls that a person does not judge with a wait below this one (`judged_calls.py`)."""
         return [self.name_of(call), *(self.name_of(self.of_task[parent]) for parent in call.parents)]
 
+    def has_kept_result(self, call: Call) -> bool:
+        """Whether a call has `is_kept`, or has passed on an answer from before a retry."""
+        return call.is_kept or call.result in self._replayed
+
     def has_doubtful_answer(self, task: int) -> bool:
         """Whether any task of the run is a wait with a kept answer, whose subject may have changed."""
         if task not in self._replayed or task not in self.specs or not self.specs[task].takes_value:

@@ -82,8 +82,10 @@ class EarlierOrder:
         not merely deleted or edited: they are still among the `code_names`, or only an answer or a failure can
         have changed the way."""
         results = [call for call in self.calls if call.has_ended and call.turn and call.wait is None]
-        found = [self._keys[call.site] for call in results if call.site in self._keys]
-        has_lost_answer = any(call.turn and not call.has_ended for call in self.calls)
+        made = [call for call in results if call.site in self._keys]
+        found = [self._keys[call.site] for call in made if not call.answer_turn]
+        reviews = [self._keys[call.site] for call in made if call.answer_turn]
+        has_lost_answer = any(call.turn and not call.has_ended for call in self.calls) or not all(map(is_kept, reviews))
         if not self._new_names or not (has_lost_answer or any(map(is_kept, found))):
             return []
         has_left_failure = any(call.has_ended and not call.turn and call.site not in self._keys for call in self.calls)
