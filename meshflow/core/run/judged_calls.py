@@ -1,8 +1,8 @@
 """In a retry: the calls that a person may have judged when they answered a wait below another call of the same caller.
 
 A draft that had ended before the answer may be its subject, even if the review does not take its result.
-So the old answer only holds once the draft is known to be kept. Calls of the review's own task do not count, nor do
-those of the tasks whose handles it takes: like the rows of a map, they have subjects of their own.
+So the old answer only holds once the draft is known to be kept. It does not wait for calls of the review's own task,
+nor for those of the tasks whose handles it takes: like the rows of a map, they have subjects of their own.
 """
 
 from collections.abc import Collection

@@ -139,7 +139,7 @@ class Call(Struct, frozen=False):
     is_renewed: bool = False
     """Whether a task in or below it has a new result, and not one from before a retry."""
     follows_renewal: bool = False
-    """Whether such a call of its caller had ended when it was made, or was sure to come."""
+    """Whether such a call of its caller had ended when it was made, or the caller had other files or new calls."""
     is_kept: bool = False
     """Whether one of its tasks, or a clean-up below it, has a result from before a retry."""
     parents: tuple[int, ...] = ()
