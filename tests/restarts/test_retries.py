@@ -493,6 +493,9 @@ OPEN = "act(folder, 'open').result()\n    "
         ),
         (OPEN + "if is_first(folder): close(folder); sys.exit('no beam')", True),
         (OPEN + "if not check(folder): raise OSError", True),
+        (OPEN + "reply = os.system('true')\n    if is_first(folder): raise OSError", True),
+        (OPEN + "if is_first(folder): lamp = os.open(folder, 0); raise OSError", True),
+        (OPEN + "size = os.stat(folder)\n    if is_first(folder): raise OSError(os.fspath(folder))", False),
         (OPEN + "try: return glitch_once(folder)\n    finally: close(folder)", True),
         (OPEN + "try: expose(folder)\n    finally: Shutter(folder)['state'] = 0", True),
         (OPEN + "try: expose(folder)\n    finally: print(Shutter(folder).shut())", True),
@@ -619,7 +622,14 @@ def test_a_restart_reports_the_repeated_cleanup_of_an_earlier_round(story, clean
 
 
 @pytest.mark.parametrize(
-    ("cleanup", "is_reported"), [("close(folder)", True), ("print(1)", False), ("act(folder, 'shut')", False)]
+    ("cleanup", "is_reported"),
+    [
+        ("close(folder)", True),
+        ("lamp = os.open(folder, 0)", True),
+        ("print(1)", False),
+        ("size = len(folder)", False),
+        ("act(folder, 'shut')", False),
+    ],
 )
 def test_the_plan_of_a_retry_reports_a_cleanup_that_has_ended_normally(story, cleanup, is_reported):
     body = OPEN + f"try: act(folder, 'expose').result()\n    finally: {cleanup}\n    glitch_once(folder).result()"

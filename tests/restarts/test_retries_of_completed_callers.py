@@ -208,6 +208,15 @@ def test_another_answer_after_a_new_draft_names_the_calls_that_it_leaves_behind(
 
 
 OWN_SETUP = """
+import json, subprocess
+
+def label(number):
+    return str(number).zfill(3)
+
+def prepare(folder):
+    reply = subprocess.run(["true"])
+    return act(folder, "on").result()
+
 def switch_on(folder):
     os.close(os.open(f"{{folder}}/lamp", os.O_CREAT))
 
@@ -252,6 +261,21 @@ TRY = "\n    try: act(folder, 'expose').result()\n    finally: act(folder, 'off'
         ("try: switch_on(folder); act(folder, 'expose').result()\n    finally: act(folder, 'off').result()", True),
         ("with lit(folder): act(folder, 'expose').result()", True),
         ("with Lamp(folder): act(folder, 'expose').result()", True),
+        ("reply = subprocess.run(['true'])" + TRY, True),
+        ("if os.system('true'): raise OSError" + TRY, True),
+        ("assert not os.system('true')" + TRY, True),
+        ("lamp = os.open(folder, 0)" + TRY, True),
+        ("count = Path(folder, 'lamp').write_text('on')" + TRY, True),
+        ("lamp = (os or None).open(folder, flags=0)" + TRY, True),
+        ("print(os.system('true'))" + TRY, True),
+        ("replies = [os.system(each) for each in ['true']]" + TRY, True),
+        ("send = os.system; reply = send('true')" + TRY, True),
+        ("act(folder, 'on' * (not os.system('true'))).result()" + TRY, True),
+        ("level = prepare(folder)" + TRY, True),
+        ("names = [label(each) for each in range(len(folder))]; assert names, 'none'" + TRY, False),
+        ("with open(os.devnull) as file: settings = json.loads(file.read() or '0')" + TRY, False),
+        ("path = Path(os.path.join(folder, 'a')).with_suffix('.b'); start = time.time()" + TRY, False),
+        ("handle = act.options(retries=1)(folder, 'on')\n    if handle.result() == 7: raise OSError('x')" + TRY, False),
         ("print('starting'); act(folder, 'on')" + TRY, False),
         ("act(folder, 'on').result()" + TRY + "\n    switch_on(folder)", False),
         ("os.makedirs(folder, exist_ok=True)\n    with locked(folder): act(folder, 'expose').result()", False),

@@ -8,7 +8,10 @@ from itertools import pairwise
 from types import CodeType
 from typing import Any
 
-_CALLS = ("CALL", "CALL_KW", "CALL_FUNCTION_EX", "SEND")
+_EXPLICIT_CALLS = ("CALL", "CALL_KW", "CALL_FUNCTION_EX")
+_CALLS = (*_EXPLICIT_CALLS, "SEND")
+_ATTRIBUTE_LOADS = ("LOAD_ATTR", "LOAD_METHOD", "LOAD_SUPER_ATTR")
+_VARIABLE_LOADS = ("LOAD_GLOBAL", "LOAD_NAME", "LOAD_FAST", "LOAD_DEREF")
 _RAISES = ("RAISE_VARARGS", "RERAISE")
 _RETURNS = ("RETURN_VALUE", "RETURN_CONST")
 _JUMPS = ("JUMP_FORWARD", "JUMP_BACKWARD", "JUMP_BACKWARD_NO_INTERRUPT")
@@ -99,6 +102,24 @@ class ControlFlow:
         end = ends[at] if at < len(ends) else index
         return self.steps[start : end + 1]
 
+    def called_name(self, index: int) -> list[str] | None:
+        """The parts of the name that the instruction calls. The first is empty for another expression, as in
+        `(a or b).open()`. None: it is no call in the source, as at the end of a `with` block."""
+        call = self.steps[index]
+        if call.opname not in _EXPLICIT_CALLS:
+            return None
+        attributes: list[str] = []
+        for step in map(self.steps.__getitem__, reversed(range(index))):
+            if not step.opname.startswith("LOAD_") or _start_of(step) != _start_of(call):
+                continue
+            if step.opname.startswith(_ATTRIBUTE_LOADS):
+                attributes.insert(0, step.argval)
+            elif step.opname.startswith(_VARIABLE_LOADS):
+                return [step.argval[-1] if isinstance(step.argval, tuple) else step.argval, *attributes]
+            elif not isinstance(step.argval, tuple):  # A tuple has the names of keywords.
+                return ["", *attributes] if attributes else None
+        return ["", *attributes]
+
     def has_keyword(self, index: int, name: str) -> bool:
         """Whether that statement passes an argument by this name."""
         loads = [step.arg or 0 for step in self.statement(index) if step.opcode in dis.hasconst]
@@ -187,3 +208,9 @@ class ControlFlow:
             yield self.index_at(step.argval)
         if step.opname not in (*_JUMPS, *_RETURNS):
             yield index + 1
+
+
+def _start_of(step: dis.Instruction) -> tuple[int | None, int | None]:
+    """A call starts in the source where the name of its function does."""
+    positions = step.positions or dis.Positions()
+    return positions.lineno, positions.col_offset

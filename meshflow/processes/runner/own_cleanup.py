@@ -15,7 +15,8 @@ from meshflow.interpreter import byte_code
 from meshflow.interpreter.loaded_modules import is_installed
 from meshflow.processes.runner.call_roles import Block, Checkpoint, Position
 from meshflow.processes.runner.control_flow import ControlFlow
-from meshflow.processes.runner.elapsed_time import LOGGERS, line_of, place_in
+from meshflow.processes.runner.elapsed_time import line_of, place_in
+from meshflow.processes.runner.side_effects import ATTRIBUTES, PASSIVE, SideEffects, names_in, releases_own_file
 from meshflow.tasks.callees import functions_in, names_of_callees
 
 _CLOSERS = frozenset(("ExitStack", "AsyncExitStack", "closing", "aclosing"))
@@ -23,21 +24,8 @@ _CLOSERS = frozenset(("ExitStack", "AsyncExitStack", "closing", "aclosing"))
 _ENTRIES = frozenset(("__enter__", "__aenter__"))
 _EXITS = frozenset(("__exit__", "__aexit__"))
 
-_CONTAINER_METHODS = ("append", "extend", "add", "update", "setdefault", "sort", "pop")
-_STREAMS = frozenset(("stdout", "stderr"))
-_PASSIVE = _STREAMS.union(LOGGERS, ("warn", "print_exc", "add_note", "sleep"))
-_HARMLESS = _PASSIVE.union(_CONTAINER_METHODS, ("result", "wait", "cancel", "seed", "writerow"))
-"""Outside of handlers, statements with these names only log, wait, or collect values."""
-
 _FOLDER_MAKERS = frozenset(("mkdir", "makedirs"))
 """A repeated one fails or changes nothing."""
-
-_OPENERS = frozenset(("open", "connect", "cursor", "tqdm", "File", "Dataset"))
-_RELEASES = frozenset(("close", "flush", "commit", "rollback"))
-"""A function that has got an object from an opener only undoes its own start with these methods."""
-
-_ATTRIBUTES = ("LOAD_ATTR", "LOAD_METHOD")
-_NAMES = ("LOAD_GLOBAL", *_ATTRIBUTES)
 
 _Found = tuple[CodeType, dis.Instruction]
 
@@ -46,20 +34,12 @@ class OwnCleanups:
     """`own_code` has the functions that the task may run in its own process. Statements that lead to one of the
     `callees` do not count, because the owner knows of their calls."""
 
-    def __init__(self, own_code: Sequence[CodeType], callees: Iterable[str] = ()) -> None:
+    def __init__(self, own_code: Sequence[CodeType], callees: Iterable[str]) -> None:
         self._codes = [code for own in own_code for code in byte_code.nested(own)]
-        self._callees = frozenset(callees)
-        self._calling = {each.co_name for each in self._codes if self._loads_callee(dis.get_instructions(each))}
-        """The names of the user's functions that refer to callees, or to such functions."""
-        while new := {each.co_name for each in self._codes if self._calling & {*each.co_names}} - self._calling:
-            self._calling |= new
-        self._acting: set[str] = set()
-        """The names of the user's functions that have side effects."""
-        while new := {each.co_name for each in self._codes if each.co_name not in self._acting and self._acts(each)}:
-            self._acting |= new
+        self._effects = SideEffects(self._codes, callees)
         self._place_in_block = cache(self._find_in_block)
         self._place_before = cache(self._find_before)
-        self._has_acting_exit = not _EXITS.isdisjoint(self._acting) or any(map(self._acts_after_yield, self._codes))
+        self._has_acting_exit = self._effects.may_any_act(_EXITS) or any(map(self._acts_after_yield, self._codes))
 
     def place(self, error: BaseException, checkpoint: Checkpoint, *, has_entered_by_call: bool) -> str:
         """That of a clean-up before or after this error; empty: there is none. `has_entered_by_call`: a context
@@ -80,7 +60,7 @@ class OwnCleanups:
         prepared = _before_checks(flow)
         for index, step in enumerate(flow.steps):
             is_exit = counts_with and step.opname == "WITH_EXCEPT_START"
-            is_reaction = self._is_action(flow, index) and (index in prepared or _follows_failure(flow, index))
+            is_reaction = self._effects.is_action(flow, index) and (index in prepared or _follows_failure(flow, index))
             if is_exit or self._cleans_up(flow, index) or (is_reaction and not is_unfinished):
                 yield code, step
 
@@ -104,8 +84,8 @@ class OwnCleanups:
         return _first_place(found)
 
     def _setups(self, code: CodeType, flow: ControlFlow, end: int) -> Iterator[_Found]:
-        indices = (index for index in range(end) if _FOLDER_MAKERS.isdisjoint(_names_in(flow, index)))
-        return self._actions(code, flow, indices)
+        indices = (index for index in range(end) if _FOLDER_MAKERS.isdisjoint(names_in(flow, index)))
+        return self._possible_actions(code, flow, indices)
 
     def _find_in_block(self, block: Block) -> str:
         flow = ControlFlow(block.code)
@@ -114,7 +94,7 @@ class OwnCleanups:
         if exits:
             steps = exits if self._has_acting_exit else []
         else:
-            steps = [step for _, step in self._actions(block.code, flow, clause)]
+            steps = [step for _, step in self._possible_actions(block.code, flow, clause)]
         return place_in(block.code, line_of(steps[0])) if steps else ""
 
     def _in_handlers(self, error: BaseException, *, counts_any_with: bool) -> Iterator[_Found]:
@@ -144,21 +124,14 @@ class OwnCleanups:
                     flow = ControlFlow(code)
                     yield from ((code, step) for at, step in enumerate(flow.steps) if self._cleans_up(flow, at))
 
-    def _leads_to_call(self, flow: ControlFlow, index: int) -> bool:
-        return self._loads_callee(flow.statement(index)) or not self._calling.isdisjoint(_names_in(flow, index))
-
-    def _loads_callee(self, steps: Iterable[dis.Instruction]) -> bool:
-        """An attribute may have the name of a task, as in `os.close`."""
-        return any(step.opname == "LOAD_GLOBAL" and step.argval in self._callees for step in steps)
-
     def _cleans_up(self, flow: ControlFlow, index: int) -> bool:
         if not flow.steps[index].opname.startswith(("CALL", "STORE_ATTR", "STORE_SUBSCR")):
             return False
         statement = flow.statement(index)
-        names = _names_in(flow, index)
-        if self._leads_to_call(flow, index) or _releases_own_file(flow, index):
+        names = names_in(flow, index)
+        if self._effects.leads_to_call(flow, index) or releases_own_file(flow, index):
             return False
-        is_passive = not _PASSIVE.isdisjoint(names) or statement[-1].opname == "RAISE_VARARGS"
+        is_passive = not PASSIVE.isdisjoint(names) or statement[-1].opname == "RAISE_VARARGS"
         if is_passive and not any(code.co_name in names for code in self._codes):
             return False
         return bool(flow.running_handlers(index)) and flow.always_raises(index, is_uncaught=False)
@@ -192,14 +165,10 @@ class OwnCleanups:
             flow = ControlFlow(code)
             last_call = flow.index_at(last_calls[code]) if code in last_calls else None
             for index, step in enumerate(flow.steps):
-                if not (self._is_action(flow, index) and flow.running_handlers(index)):
+                if not (self._effects.is_action(flow, index) and flow.running_handlers(index)):
                     continue
                 if flow.between([index], [flow.index_at(offset)], avoiding=last_call):
                     yield code, step
-
-    def _acts(self, code: CodeType) -> bool:
-        flow = ControlFlow(code)
-        return any(self._actions(code, flow, range(len(flow.steps))))
 
     def _acts_after_yield(self, code: CodeType) -> bool:
         """As a function with `@contextmanager` does."""
@@ -208,58 +177,49 @@ class OwnCleanups:
         flow = ControlFlow(code)
         yields = [index for index, step in enumerate(flow.steps) if step.opname == "YIELD_VALUE"]
         handlers = {handler for index in yields for handler in flow.blocks(index)}
-        return any(any(self._actions(code, flow, flow.reachable(each, follows_exceptions=False))) for each in handlers)
+        clauses = (flow.reachable(each, follows_exceptions=False) for each in handlers)
+        return any(self._possible_actions(code, flow, chain.from_iterable(clauses)))
 
     def _actions(self, code: CodeType, flow: ControlFlow, indices: Iterable[int]) -> Iterator[_Found]:
-        return ((code, flow.steps[index]) for index in indices if self._is_action(flow, index))
+        """Between the decision to fail and the `raise`, any unknown function may clean up."""
+        for index in indices:
+            if self._effects.is_action(flow, index) or self._prepares_raise(flow, index):
+                yield code, flow.steps[index]
 
-    def _is_action(self, flow: ControlFlow, index: int) -> bool:
-        """Whether the instruction exists for its side effects, or calls a function of the user that has some."""
-        opname = flow.steps[index].opname
-        is_call = opname.startswith("CALL")
-        if not is_call and opname != "STORE_ATTR":
+    def _prepares_raise(self, flow: ControlFlow, index: int) -> bool:
+        if flow.statement(index)[-1].opname == "RAISE_VARARGS" or not self._effects.may_act(flow, index):
             return False
-        names = _names_in(flow, index)
-        if self._leads_to_call(flow, index) or _releases_own_file(flow, index):
-            return False
-        is_statement = not is_call or flow.is_discarded(index)
-        return (is_statement and _HARMLESS.isdisjoint(names)) or not self._acting.isdisjoint(names)
+        return flow.always_raises(index, is_uncaught=False) and not flow.always_raises(0, is_uncaught=False)
+
+    def _possible_actions(self, code: CodeType, flow: ControlFlow, indices: Iterable[int]) -> Iterator[_Found]:
+        return ((code, flow.steps[index]) for index in indices if self._effects.may_act(flow, index))
 
 
 @lru_cache(maxsize=16)
-def own_cleanups(own_code: tuple[CodeType, ...], callees: frozenset[str] = frozenset()) -> OwnCleanups:
+def _shared_analysis(own_code: tuple[CodeType, ...], callees: frozenset[str]) -> OwnCleanups:
     """The rows of a map share the analysis."""
     return OwnCleanups(own_code, callees)
 
 
 def setups_before(cleanups: Iterable[Checkpoint], functions: Sequence[FunctionType]) -> list[str]:
     """See `OwnCleanups.place_of_setup`. The task may run these functions in its own process."""
-    places = map(_analysis_of(functions).place_of_setup, cleanups)
+    places = map(analysis_of(functions).place_of_setup, cleanups)
     return [*dict.fromkeys(filter(None, places))]
 
 
 def cleanup_in_callee(function: object) -> str:
     """Where the task with this function may clean up without a call if it does not complete; empty: nowhere."""
-    return _analysis_of([*functions_in([function])]).place_on_any_failure()
+    return analysis_of([*functions_in([function])]).place_on_any_failure()
 
 
-def _analysis_of(functions: Sequence[FunctionType]) -> OwnCleanups:
+def analysis_of(functions: Sequence[FunctionType]) -> OwnCleanups:
+    """For a task that may run these functions in its own process."""
     callees = frozenset(name for each in functions for name in names_of_callees(each))
-    return own_cleanups(tuple(each.__code__ for each in functions), callees)
+    return _shared_analysis(tuple(each.__code__ for each in functions), callees)
 
 
 def _first_place(found: Iterable[_Found]) -> str:
     return next((place_in(code, line_of(step)) for code, step in found), "")
-
-
-def _releases_own_file(flow: ControlFlow, index: int) -> bool:
-    """As in `file.close()` after `file = open(...)`."""
-    names = _names_in(flow, index)
-    if len(names) != 1 or names[0] not in _RELEASES:
-        return False
-    variables = [step.argval for step in flow.statement(index) if step.opname.startswith("LOAD_FAST")]
-    stores = [at for at, step in enumerate(flow.steps) if step.opname == "STORE_FAST" and step.argval in variables]
-    return any(not _OPENERS.isdisjoint(_names_in(flow, at)) for at in stores)
 
 
 def _follows_failure(flow: ControlFlow, index: int) -> bool:
@@ -286,14 +246,8 @@ def _values_in(flow: ControlFlow, index: int) -> set[str]:
     for step, following in pairwise(flow.statement(index)):
         if step.opname.startswith(("LOAD_FAST", "LOAD_DEREF")):
             *others, last = step.argval if isinstance(step.argval, tuple) else (step.argval,)
-            found.update(others, [f"{last}.{following.argval}" if following.opname in _ATTRIBUTES else last])
+            found.update(others, [f"{last}.{following.argval}" if following.opname in ATTRIBUTES else last])
     return found
-
-
-def _names_in(flow: ControlFlow, index: int) -> list[str]:
-    """In the statement of this instruction. With `file=`, `print` may write to a device."""
-    names = [step.argval for step in flow.statement(index) if step.opname in _NAMES]
-    return [name for name in names if name != "print"] if flow.has_keyword(index, "file") else names
 
 
 def _with_earlier_errors(error: BaseException) -> list[BaseException]:

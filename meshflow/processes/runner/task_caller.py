@@ -325,9 +325,9 @@ class TaskCaller:
 
     @cached_property
     def _own_cleanups(self) -> "OwnCleanups":
-        from meshflow.processes.runner.own_cleanup import own_cleanups  # Most callers do not need it.
+        from meshflow.processes.runner.own_cleanup import analysis_of  # Most callers do not need it.
 
-        return own_cleanups(tuple(self._describer.own_code))
+        return analysis_of(self._describer.own_functions)
 
     def _warn_of_own_cleanup(self, place: str) -> None:
         if place:
