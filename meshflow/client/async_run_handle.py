@@ -327,6 +327,7 @@ class AsyncRetryPlan(AsyncWrapper[RetryPlan]):
         self._client = client
         self.again, self.kept_count, self.doubts = plan.again, plan.kept_count, plan.doubts
         self.note, self.is_same_code, self.other_versions = plan.note, plan.is_same_code, plan.other_versions
+        self.notices = plan.notices
         self.document = plan.document
 
     def __str__(self) -> str:

@@ -14,6 +14,7 @@ from itertools import product
 from typing import TYPE_CHECKING, Any
 
 from meshflow.client.dependency_check import Inspector
+from meshflow.client.other_retries import check_at_most_once, notice_of, retries_of
 from meshflow.client.reloading import CannotReload, Reloader, flow_tasks, spec_of
 from meshflow.core.retry.changes import DOWNSTREAM, Revision
 from meshflow.core.retry.retry import Plan, Rerun, Retry, restart_advice
@@ -100,6 +101,9 @@ class PlannedRetry:
             raise NotRetryable("\n".join([str(refusal), *reloader.file_notes])) from refusal.__cause__
         self.other_versions: Sequence[str] = self._plan.other_versions
         """The packages and programs with which kept results were made, if other versions would run now."""
+        self._other_retries = retries_of(client, old) if _part is None else []
+        if not rerun_at_most_once:
+            check_at_most_once(client, old, self._other_retries)
         if old.has_parts and not rerun_at_most_once:
             _refuse_at_most_once(client, old, [each.task for each in self._plan.again])
 
@@ -139,6 +143,11 @@ class PlannedRetry:
     def doubts(self) -> tuple[str, ...]:
         """Sentences about results that may differ from those of a new run."""
         return (*self._doubts, *self._plan.doubts)
+
+    @property
+    def notices(self) -> tuple[str, ...]:
+        """Sentences about earlier retries of the run, and about kept approvals and set-ups."""
+        return (*notice_of(self._other_retries), *self._plan.notices)
 
     def start(self) -> RunHandle:
         """Create the new run. Raises as `RunHandle.retry`."""
@@ -198,6 +207,7 @@ class PlannedRetry:
             "reusing": list(self._plan.reusing),
             "offered_calls": self._plan.offered_count,
             "doubts": list(self.doubts),
+            "notices": list(self.notices),
             "other_versions": list(self.other_versions),
         }
 
@@ -218,7 +228,7 @@ class PlannedRetry:
                 "\nCalled tasks that are kept in addition, if their code, inputs and dependencies are the same: "
                 f"{self._plan.offered_count}"
             )
-        return "\n".join((f"{code}{summary}{self.kept_count}{elements}", *self.doubts))
+        return "\n".join((f"{code}{summary}{self.kept_count}{elements}", *self.notices, *self.doubts))
 
 
 def _inspector(client: "Client", old: RunRecord, current: Submission | None) -> Inspector:

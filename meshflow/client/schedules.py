@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from meshflow.client.load_task import with_loader
+from meshflow.client.other_retries import retries_of
 from meshflow.client.placeholders import as_arguments
 from meshflow.client.resolver import find_and_pack
 from meshflow.client.schedule_files import outdated_files
@@ -39,7 +40,6 @@ from meshflow.protocol.records import FolderWatch, Missed, RunRecord, Schedule, 
 from meshflow.protocol.requests import (
     CreateRun,
     GetBlob,
-    ListRuns,
     LoadRun,
     PutBlob,
     Refused,
@@ -374,13 +374,7 @@ class Schedules:
         """The run itself if it is open, has completed, or has no retry."""
         if not run.state.is_final or run.state is State.COMPLETED:
             return run
-        listed = self._client.ask(ListRuns(workflows_only=True, workflow=run.workflow, limit=_SEARCHED_COUNT))
-        tries = {run.run}
-        for each in reversed(listed if isinstance(listed, tuple) else ()):
-            if each.retry_of in tries:
-                tries.add(each.run)
-                run = each
-        return run
+        return [run, *retries_of(self._client, run, _SEARCHED_COUNT)][-1]
 
     def explain(self, reference: str) -> Reason:
         """Why a schedule starts no run now. Raises: as `remove`."""

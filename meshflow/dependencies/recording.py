@@ -80,6 +80,8 @@ class Recording:
         self._read: dict[str, Dependency] = {}
         self._referenced: dict[str, int | None] = {}
         """The paths for compiled code, each with the inode that it had when it was recorded; None: it had no file."""
+        self.replaced_times_ns: dict[str, int] = {}
+        """By name, the modification times that files had before the attempt first wrote them."""
         self._recent: dict[str, None] = {}
         """What it has looked at although it was made only after its start, by name."""
         self._initial_states: dict[str, str] = {}
@@ -191,7 +193,10 @@ class Recording:
 
     def add_write(self, path: str) -> None:
         """The attempt is about to write, make or remove a path."""
-        self.add(Kind.WROTE, path, states.kind_of(states.status_of(path)))
+        found = states.status_of(path)
+        kind = states.kind_of(found)
+        self.replaced_times_ns.setdefault(dependency_name(path), found.st_mtime_ns if found and kind == FILE else 0)
+        self.add(Kind.WROTE, path, kind)
 
     def add_listing(self, path: str, patterns: str = "") -> None:
         """The attempt is about to list a folder."""

@@ -35,9 +35,11 @@ class CallFacts(Struct, tag=240):
     """Its `turn`, `answer_turn` and `is_added` in `EarlierCall`. A call that is new in this retry is added too, and has
     the turn of the call that it replaces, if any."""
     read_digest: str = ""
-    """Of all files that the caller itself has read so far."""
+    """Of all files and folders that the caller itself has read so far."""
     has_other_reads: bool = False
     """Whether that differs from the one in `EarlierCall`."""
+    variables: tuple[tuple[str, str], ...] = ()
+    """For a wait and for the first call: the names and digests of plain local variables that the caller uses later."""
 
 
 class PastCall(Struct, tag=241):

@@ -103,6 +103,7 @@ _NOTE_STARTS = {
     Topic.OWN_CLEANUP: "note: a task may have cleaned up in its own code, at ",
     Topic.OWN_SETUP: "note: a retry may have repeated a set-up without its clean-up, at ",
     Topic.KEPT_APPROVAL: "note: a retry has kept an approval beside a new result of ",
+    Topic.KEPT_AFTER_CHANGE: "note: a retry has kept calls, although earlier ones have changed: ",
     Topic.BLOCKED_CLEANUP: "note: a deadlock has kept these tasks from cleaning up: ",
 }
 _ANY_NOTE_START = tuple(_NOTE_STARTS.values())

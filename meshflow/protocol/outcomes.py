@@ -156,6 +156,7 @@ class Topic(Enum):
     OWN_CLEANUP = "own_cleanup"
     OWN_SETUP = "own_setup"
     KEPT_APPROVAL = "kept_approval"
+    KEPT_AFTER_CHANGE = "kept_after_change"
     REPEATED = "repeated"
     OVERRIDDEN = "overridden"
     TWICE = "twice"

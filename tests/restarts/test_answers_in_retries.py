@@ -6,7 +6,7 @@ import pytest
 
 from meshflow.core.limits.instruments import Instruments
 from meshflow.core.worker.bookings import Capacity
-from meshflow.errors import UsageError
+from meshflow.errors import NotRetryable, UsageError
 from meshflow.protocol import catalog
 from meshflow.protocol.limits import Limit
 from meshflow.protocol.records import State
@@ -350,7 +350,7 @@ def test_a_wait_that_begins_before_a_changed_draft_is_reported(story):
     assert story.finish(ok=True) is State.COMPLETED
     Path("in").write_text("BB")
     assert story.retry() is State.COMPLETED
-    assert "kept an approval beside a new result of 'draft'" in story.warnings
+    assert "kept an approval beside a new result or other arguments of 'draft'" in story.warnings
 
 
 def test_one_of_several_waits_can_be_asked_again(story):
@@ -378,3 +378,145 @@ def test_an_unchanged_called_workflow_keeps_its_approvals(story, steps, monkeypa
     (story.ledger.folder / "repaired").touch()
     story.run = story.run.retry()
     assert (questions(story), story.run.state) == ([], State.COMPLETED)
+
+
+PAYMENT = """
+@task
+def pay(amount, is_approved, folder, *, context):
+    assert Path(folder, "repaired").exists()
+    write(folder, context, str(amount))
+
+@task
+def gate(value):
+    return value
+
+@task
+def review():
+    return wait_for("ok", about="bill").result()
+
+def called_review():
+    return workflow(lambda: gate(wait_for("ok", about="bill")))()
+
+@task
+def root(folder, ask):
+    return pay(10, ask().result(), folder).result()
+"""
+
+
+@pytest.fixture
+def no_chains(monkeypatch):
+    monkeypatch.setattr("meshflow.core.owner.jobs._MAX_CHAIN_BLOB_BYTES", -1)
+
+
+def fail_after_approval(story, expression):
+    story.start(PAYMENT, footer=f"\n@workflow\ndef main(folder: str):\n    return {expression}\n")
+    assert story.finish(ok=True) is State.FAILED
+    (story.ledger.folder / "repaired").touch()
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "asked"),
+    [("pay(10, wait", "pay(9999, wait", ["bill"]), ("str(amount)", "str(amount + 0)", [])],
+)
+def test_a_task_with_other_arguments_needs_a_new_approval(story, old, new, asked):
+    fail_after_approval(story, "pay(10, wait_for('ok', about='bill'), folder)")
+    Path("flow.py").write_text(Path("flow.py").read_text().replace(old, new))
+    story.run = story.run.retry()
+    assert questions(story) == asked
+
+
+@pytest.mark.parametrize(
+    "expression",
+    [
+        "pay(10, wait_for('ok', about='bill'), folder)",
+        "pay(10, gate(wait_for('ok', about='bill')), folder)",
+        "pay(10, review(), folder)",
+        "root(folder, review)",
+        "root(folder, called_review)",
+    ],
+)
+def test_the_plan_names_a_reused_answer_and_the_way_to_ask_again(story, no_chains, expression):
+    fail_after_approval(story, expression)
+    assert "The answer to 'ok' about 'bill' is reused" in str(story.run.plan_retry())
+    (sentence,) = story.run.plan_retry().notices
+    planned = story.run.plan_retry(again=[sentence.removesuffix(".").rpartition("--again ")[2]])
+    assert planned.notices == ()
+    story.run = planned.start()
+    assert questions(story) == ["bill"]
+
+
+def test_the_plan_does_not_name_an_answer_that_releases_nothing(story, no_chains):
+    fail_after_approval(story, "[gate(wait_for('ok')), pay(10, True, folder)]")
+    story.run = story.run.retry()
+    assert story.finish() is State.COMPLETED
+    Path("flow.py").write_text(Path("flow.py").read_text().replace("pay(10, True", "pay(11, True"))
+    assert story.run.plan_retry().notices == ()
+
+
+INBOX = """
+@task
+def pay(name, folder, *, context):
+    assert name != "c" or Path(folder, "repaired").exists()
+    Path("inbox", name).unlink()
+    write(folder, context, name)
+
+@task
+def root(folder, x):
+    for name in {names}:
+        if wait_for("ok").result():
+            pay(name, folder).result()
+"""
+
+
+def fail_at_third_invoice(story, names):
+    Path("inbox").mkdir()
+    for name in "abc":
+        Path("inbox", name).touch()
+    story.start(INBOX.format(names=names))
+    for answer in (True, False, True):
+        story.run.send("ok", answer)
+    assert (story.finish(), story.effects) == (State.FAILED, "a")
+    (story.ledger.folder / "repaired").touch()
+
+
+@pytest.mark.parametrize("names", ["sorted(os.listdir('inbox'))", "sorted(p.name for p in Path('inbox').glob('*'))"])
+def test_a_caller_that_finds_other_files_asks_again(story, names):
+    fail_at_third_invoice(story, names)
+    story.run = story.run.retry()
+    assert (questions(story), story.effects) == ([""], "a")
+    story.run.send("ok", False)
+    assert (story.finish(ok=True), story.effects) == (State.COMPLETED, "a c")
+
+
+def test_a_kept_answer_that_releases_a_call_with_other_arguments_is_reported(story):
+    fail_at_third_invoice(story, "'abc'")
+    assert story.retry("in 'abc'", "in 'b'") is State.COMPLETED
+    assert "has kept an approval beside a new result or other arguments of 'pay'" in story.warnings
+
+
+ONCE = """
+@task
+def check(folder):
+    assert Path(folder, "repaired").exists()
+
+@task
+def root(folder, x):
+    check(folder).result()
+    act.options(at_most_once={is_once})(folder, "pay").result()
+"""
+
+
+@pytest.mark.parametrize("is_once", [False, True])
+def test_a_second_retry_of_a_run_names_the_first_one(story, is_once):
+    story.start(ONCE.format(is_once=is_once))
+    assert story.finish() is State.FAILED
+    first = story.run
+    assert first.plan_retry().notices == ()
+    assert story.retry() is State.FAILED
+    assert f"already retried as {story.run.id} (failed)" in str(first.plan_retry())
+    (story.ledger.folder / "repaired").touch()
+    assert (story.retry(), story.effects) == (State.COMPLETED, "pay")
+    if is_once:
+        with pytest.raises(NotRetryable, match=f"already retried as {story.run.id}, whose task 'act'"):
+            first.retry()
+    assert f"already retried as {story.run.id} (completed)" in str(first.plan_retry(rerun_at_most_once=is_once))

@@ -114,7 +114,8 @@ def now():
 
 @task
 def root(folder, x):
-    is_again = bool(Path(folder, "ledger").read_text())
+    is_again = Path(folder, "started").exists()
+    Path(folder, "started").mkdir(exist_ok=True)
     act(folder, "begin").result()
     {body}
     wait_for("ok", about=x).result()

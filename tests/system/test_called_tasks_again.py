@@ -340,3 +340,50 @@ def test_a_debugged_caller_gets_the_recorded_ends_of_its_calls(script, capsys):
     script.edit(("add(5)", "add(8)"))
     with pytest.raises(UsageError, match=r"no result of the call add\(8\)"):
         script.run.debug("parent")
+
+
+TABLE = """
+TABLE = Path(FOLDER, "table")
+
+@task
+def add_row(row):
+    assert row != "c" or Path(FOLDER, "repaired").exists()
+    with TABLE.open("a") as table:
+        table.write(row)
+
+@task
+def fill():
+    {start}
+    for row in "abc":
+        add_row(row).result()
+
+@task
+def parent():
+    {outer}
+    fill().result()
+"""
+
+
+@pytest.mark.parametrize(
+    ("start", "outer", "text"),
+    [
+        ("TABLE.write_text('>')", "", ">abc"),
+        ("", "TABLE.write_text('>')", ">abc"),
+        ("TABLE.unlink(missing_ok=True)", "", "abc"),
+    ],
+)
+def test_the_plan_reports_the_lines_that_a_repeated_caller_would_remove(script, tmp_path, start, outer, text):
+    script.start(TABLE.format(start=start, outer=outer))
+    (tmp_path / "repaired").touch()
+    (doubt,) = script.run.plan_retry().doubts
+    assert "table may be written anew, without what kept calls have appended; if so, add --again add_row." in doubt
+    script.retry(again=["add_row"])
+    assert (tmp_path / "table").read_text() == text
+
+
+def test_a_repeated_caller_may_write_other_files_than_its_calls(script, tmp_path):
+    script.start(TABLE.format(start="Path(FOLDER, 'other').write_text('>')", outer=""))
+    (tmp_path / "repaired").touch()
+    assert script.run.plan_retry().doubts == ()
+    script.retry()
+    assert (tmp_path / "table").read_text() == "abc"

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator
 from functools import cached_property
 
 from meshflow.core.retry.history import History
+from meshflow.core.retry.rewritten_files import RewrittenFiles
 from meshflow.core.retry.undone_calls import RELEASED, MadeCall, UndoneCalls
 from meshflow.core.retry.updated_files import expect_last_updates
 from meshflow.core.run.call_paths import call_path, instance_paths
@@ -65,6 +66,7 @@ class CallArchive:
         """The places at which callers have cleaned up without a call."""
         self.cleaning_blocks: dict[str, str] = {}
         """By the path of a caller, a place at which it may have done so after a call, if no call has cleaned up."""
+        self.rewritten = RewrittenFiles()
         self._run, self._history, self._table = run, history, history.table
         self._logged: dict[int, _LoggedCall] = {}
         """The call of each called task and instance."""
@@ -83,7 +85,7 @@ class CallArchive:
         self._replayed: dict[int, None] = {}
         """The kept waits and their callers, which have only passed an earlier answer on."""
         self._dags = iter({dag.result: dag for dag in self._table.called.values()}.values())
-        self._callers = dict.fromkeys(task.caller for task in self._table.tasks)
+        self._callers = dict.fromkeys(task.caller for task in self._table.tasks if task.caller is not None)
         for task in range(len(history.spec.tasks)):
             self._set_path(task, history.name(task))
 
@@ -112,6 +114,8 @@ class CallArchive:
                     self._with_instruments[change.task] = None
                 elif isinstance(change, Note) and change.topic is Topic.OWN_CLEANUP:
                     self.own_cleanups[change.detail] = None
+            for row in attempt_rows((entry,), self._callers):
+                self.rewritten.note_attempt(self.paths[row.task], row.dependencies)
             for row in attempt_rows((entry,), self._logged):
                 if row.is_last:
                     self._add_result(row)
@@ -361,6 +365,12 @@ class CallArchive:
         for task, logged in self._logged.items():
             if logged.is_wait:
                 yield self._table.tasks[task].name, self.paths[logged.caller], logged.site
+
+    def waits_in_workflows(self) -> Iterator[tuple[str, str]]:
+        """The name in the old run and the caller of each wait in a called workflow."""
+        for task, logged in self._logged.items():
+            if self._table.tasks[task].wait is not None and not logged.is_wait:
+                yield self._table.tasks[task].name, self.paths[logged.caller]
 
     def with_callers(self, path: str) -> Iterator[EarlierTask]:
         """The task with this path and the tasks above it, without the root."""

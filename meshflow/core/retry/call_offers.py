@@ -8,16 +8,16 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import TypeVar
 
 from meshflow.core.retry.call_archive import CallArchive
-from meshflow.core.retry.changes import ARGUMENT, FORCED, NEW, NOT_COMPLETED, parents_of
+from meshflow.core.retry.changes import FORCED, NEW, NOT_COMPLETED, arguments_of, parents_of
 from meshflow.core.retry.outdated_reviews import OutdatedReviews
 from meshflow.core.retry.selection import OldDag
+from meshflow.core.retry.undone_calls import RELEASED
 from meshflow.core.run.call_paths import split_root
 from meshflow.core.run.task_calls import translate
 from meshflow.ids import RunId
 from meshflow.protocol import dependencies, wire
 from meshflow.protocol.dependencies import Kind
 from meshflow.protocol.earlier_calls import EarlierCall, EarlierCalls, EarlierTask, archive_key, offer_key, order_key
-from meshflow.protocol.graph import OF_LISTS, DagSpec, TaskSpec
 from meshflow.protocol.outcome_adapter import read_outcome
 from meshflow.protocol.outcomes import Cause
 from meshflow.protocol.records import Value
@@ -35,6 +35,7 @@ class CallOffers:
     def __init__(self, dag: OldDag, archive: CallArchive) -> None:
         self._dag, self._archive = dag, archive
         self._roots = {path: task for task, path in archive.paths.items() if dag.history.root(task) == task}
+        self._forced_waits: list[str] = []
         self.reviews = OutdatedReviews(dag, archive, self._roots)
 
     def force(self, names: Collection[str]) -> Iterator[tuple[str, int]]:
@@ -62,6 +63,11 @@ class CallOffers:
         for name, caller, site in archive.logged_waits() if names else ():
             if name in names and (root := self._root(caller)) is not None:
                 archive.calls[caller][site] = archive.calls[caller][site].without_answer()
+                yield name, root
+        for name, caller in archive.waits_in_workflows() if names else ():
+            if name in names and (root := self._root(caller)) is not None:
+                self._forced_waits.append(name)
+                archive.discard(caller)  # A retry with forced tasks repeats no value of such a wait.
                 yield name, root
 
     def _root(self, path: str) -> int | None:
@@ -111,6 +117,8 @@ class CallOffers:
         for caller, (setup, loop) in self._archive.undone.kept_loops.items():
             if self._is_open(caller):
                 yield f"{setup} runs again, but finished calls of {loop} are kept; if it resets them, start a new run."
+        for name, path in self._lost_lines():
+            yield f"{path} may be written anew, without what kept calls have appended; if so, add --again {name}."
         for name in self._archive.unfinished_cleanups():
             yield f"The clean-up of {name} has not finished; check what it has left undone."
         in_blocks = [place for caller, place in self._archive.cleaning_blocks.items() if self._is_open(caller)]
@@ -119,6 +127,26 @@ class CallOffers:
         for task in self._archive.tasks.values():
             if _is_given_up(task) and self._is_open(task.path) and not self._has_changed_root(task.path):
                 yield f"A call of {task.defined_as} stays cancelled; to repeat it, add --again {task.defined_as}."
+
+    def _lost_lines(self) -> Iterator[tuple[str, str]]:
+        """The functions of kept calls, each with a file to which it has appended, and which its caller has written."""
+        for task in self._archive.tasks.values():
+            if task.end is not None and self._is_open(task.path):
+                above = [*self._archive.with_callers(task.caller)]
+                repeated = [split_root(task.path)[0], *(each.path for each in above)]
+                if all(each.end is None for each in above):
+                    yield from ((task.defined_as, path) for path in self._archive.rewritten.lost_by(task, repeated))
+
+    def cleaning_roots(self) -> list[int]:
+        """The old numbers of the tasks of the dag whose calls have cleaned up; a map stands for its instances."""
+        roots = [self._root(path) for path, reason in self._archive.undone.voided.items() if reason != RELEASED]
+        return [self._dag.history.place(root)[0] for root in roots if root is not None]
+
+    def unanswered_waits(self) -> list[str]:
+        """The names in the old run of the called waits whose answers are not offered."""
+        calls = self._archive.calls
+        names = [name for name, caller, site in self._archive.logged_waits() if calls[caller][site].wait is None]
+        return [*names, *self._forced_waits]
 
     def _has_changed_root(self, path: str) -> bool:
         """Whether its callers may have other timeouts now."""
@@ -152,7 +180,7 @@ class CallOffers:
             if (
                 number is None
                 or before[task] != now[number]
-                or _arguments(dag.old_spec, old) != _arguments(dag.spec, dag.spec.tasks[number])
+                or arguments_of(dag.old_spec, old) != arguments_of(dag.spec, dag.spec.tasks[number])
             ):
                 found[task] = None
         return found
@@ -198,14 +226,6 @@ class CallOffers:
         pages += map(EarlierCalls, _batches((call, 0) for call in calls))
         for number, page in enumerate(pages):
             yield archive_key(dag_run, number), wire.encode(page)
-
-
-def _arguments(spec: DagSpec, task: TaskSpec) -> object:
-    """The digests of the arguments and lists of a task. In a large dag, only the whole fingerprint is known."""
-    if not (ingredients := (spec.ingredients or {}).get(task.fingerprint)):
-        return task.fingerprint
-    given = {name: digest for name, digest in ingredients.items() if name.startswith(ARGUMENT)}
-    return given, task.fingerprint.partition(OF_LISTS)[2]
 
 
 def _renamed(path: str, names: dict[str, str]) -> str:

@@ -211,6 +211,25 @@ def _successors(spec: DagSpec) -> defaultdict[int, dict[str, None]]:
     return found
 
 
+def arguments_of(spec: DagSpec, task: TaskSpec) -> object:
+    """The digests of the arguments and lists of a task. In a large dag, only the whole fingerprint is known."""
+    if not (ingredients := (spec.ingredients or {}).get(task.fingerprint)):
+        return task.fingerprint
+    given = {name: digest for name, digest in ingredients.items() if name.startswith(ARGUMENT)}
+    return given, task.fingerprint.partition(OF_LISTS)[2]
+
+
+def with_ancestors(spec: DagSpec, tasks: Collection[int]) -> dict[int, None]:
+    """These tasks, and all on which they depend, directly or indirectly."""
+    parents: dict[int, list[int]] = {}
+    for edge in spec.edges:
+        parents.setdefault(edge.child, []).append(edge.parent)
+    worklist = [*tasks]
+    for task in worklist:
+        worklist += parents.pop(task, ())
+    return dict.fromkeys(worklist)
+
+
 def downstream_of(spec: DagSpec, tasks: Collection[int]) -> list[int]:
     """All other tasks that depend on any of these tasks, directly or indirectly."""
     children: defaultdict[int, list[int]] = defaultdict(list)

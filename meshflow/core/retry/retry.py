@@ -32,10 +32,20 @@ from meshflow.core.retry.changes import (
 )
 from meshflow.core.retry.elements import InstanceResults
 from meshflow.core.retry.history import History
+from meshflow.core.retry.kept_setups import kept_setup
 from meshflow.core.retry.ledger import Differences, Ledger, RecordedAttempt, Tree
 from meshflow.core.retry.reuse import PreviousDag
 from meshflow.core.retry.selection import OldDag, Selection
-from meshflow.core.retry.sent_values import ASKED_AGAIN, outdated_waits, repeated_values, unused_values, used_keys
+from meshflow.core.retry.sent_values import (
+    ASKED_AGAIN,
+    FOR_OTHER_ARGUMENTS,
+    outdated_waits,
+    repeated_values,
+    reused_answer,
+    unused_values,
+    used_keys,
+    waits_for_other_arguments,
+)
 from meshflow.core.run.dagrun import DagRun
 from meshflow.core.run.notes import WORDINGS
 from meshflow.core.run.provenance import instant
@@ -131,6 +141,8 @@ class Plan(Struct):
     """Sentences about results that may differ from those of a new run, each with a remedy."""
     other_versions: tuple[str, ...] = ()
     """What kept results were made with, if other versions would run now."""
+    notices: tuple[str, ...] = ()
+    """Sentences about kept approvals and set-ups, which usually hold, each with the way to repeat it."""
     offered_count: int = 0
     """The number of called tasks that keep their results if their callers call them again, and if the results hold."""
 
@@ -282,7 +294,8 @@ class Retry:
             advice = notes[0] if notes else f"to run it again, {restart_advice(self._old)}"
             raise self._refusal(f"it has completed, so there is nothing to retry; {advice}")
         self._check_at_most_once()
-        return replace(plan, offered_count=sum(offers.count for _, offers in self._call_offers()))
+        offered_count = sum(offers.count for _, offers in self._call_offers())
+        return replace(plan, offered_count=offered_count, notices=self._notices())
 
     def _compare(self) -> None:
         forced = self._forced
@@ -305,7 +318,10 @@ class Retry:
             waits += [(self._dags[name], task) for task in offers.reviews.drop_answers()]
         for dag, task in waits:
             self._selection.mark_rerun(dag, task, ASKED_AGAIN)
-        return bool(waits)
+        others = [(dag, task) for dag in self._dags.values() for task in waits_for_other_arguments(dag)]
+        for dag, task in others:
+            self._selection.mark_rerun(dag, task, FOR_OTHER_ARGUMENTS)
+        return bool(waits or others)
 
     def _other_versions(self) -> Differences:
         recorded = ((each.record.host, one) for each in self._ledger.attempts for one in each.record.dependencies)
@@ -483,6 +499,14 @@ class Retry:
             for dag_name in self._revision.spec.autostart:
                 if f"autostart/{dag_name}" not in present:
                     yield from (Rerun(dag_name, task.name, NEW) for task in self._revision.dags[dag_name].spec.tasks)
+
+    def _notices(self) -> tuple[str, ...]:
+        sentences: list[str] = []
+        for name, dag in self._dags.items():
+            offers = self._offers.get(name)
+            sentences += reused_answer(dag, [] if offers is None else offers.unanswered_waits())
+            sentences += kept_setup(dag, [] if offers is None else offers.cleaning_roots())
+        return tuple(sentences[:_MAX_WARNINGS])
 
     def _warnings(self) -> tuple[str, ...]:
         doubts = {text: None for _, offers in self._call_offers() for text in offers.doubts()}

@@ -8,6 +8,7 @@ that a task has called is offered again, to a wait with the same context (`core/
 import math
 from collections.abc import Collection, Sequence
 
+from meshflow.core.retry.changes import arguments_of, with_ancestors
 from meshflow.core.retry.selection import OldDag
 from meshflow.protocol.inbox import USED_BEFORE_RETRY
 from meshflow.protocol.noted_adapter import (
@@ -19,6 +20,7 @@ from meshflow.protocol.records import Batch, State
 from meshflow.protocol.structs import replace
 
 ASKED_AGAIN = "a result from before its value is made again"
+FOR_OTHER_ARGUMENTS = "its value was for other arguments"
 
 
 def result_position(dag: OldDag, task: int) -> float:
@@ -42,6 +44,52 @@ def outdated_waits(dag: OldDag) -> list[int]:
     children, first = {edge.child: None for edge in dag.old_spec.edges}, _first_discarded(dag)
     waits = [task for task, spec in enumerate(dag.old_spec.tasks) if spec.wait_name and task not in children]
     return [task for task in waits if dag.keeps(task) and result_position(dag, task) > first]
+
+
+def waits_for_other_arguments(dag: OldDag) -> list[int]:
+    """The kept waits without parents whose values go to a task with changed arguments, such as another amount."""
+    if not any(shape.wait_name for shape in dag.old_spec.kinds):
+        return []
+    children = {edge.child: None for edge in dag.old_spec.edges}
+    edges = [edge for edge in dag.old_spec.edges if edge.parent not in children and dag.keeps(edge.parent)]
+    edges = [edge for edge in edges if _has_answer(dag, edge.parent)]
+    return [*{edge.parent: None for edge in edges if _has_other_arguments(dag, edge.child)}]
+
+
+def _has_answer(dag: OldDag, task: int) -> bool:
+    wait = dag.history.table.tasks[task].wait
+    return wait is not None and wait.value is not None and not wait.is_sleep
+
+
+def _has_other_arguments(dag: OldDag, task: int) -> bool:
+    number = dag.number(task)
+    before = arguments_of(dag.old_spec, dag.old_spec.tasks[task])
+    return number is not None and before != arguments_of(dag.spec, dag.spec.tasks[number])
+
+
+def reused_answer(dag: OldDag, unanswered: Collection[str]) -> list[str]:
+    """A sentence about the last answer that may release tasks in the new run, whose subject only the person knows.
+    The called waits with the names in `unanswered` ask again."""
+    history = dag.history
+    answered = [task for task in range(len(history.table.tasks)) if _has_answer(dag, task)]
+    skipped = dict.fromkeys(unanswered)
+    before_reruns = _before_reruns(dag) if answered else {}
+    for task in reversed(answered):
+        root = history.root(task)
+        is_released = history.place(root)[0] in before_reruns if dag.keeps(task) else root != task
+        row = history.table.tasks[task]
+        if is_released and row.wait is not None and row.name not in skipped:
+            return [
+                f"The answer to {row.wait.subject} is reused unless arguments or earlier results change; if its "
+                f"subject has changed in another way, add --again {row.name}."
+            ]
+    return []
+
+
+def _before_reruns(dag: OldDag) -> dict[int, None]:
+    """The old numbers of the tasks of the dag that are not kept, and of all that these depend on."""
+    reruns = [task for task, spec in enumerate(dag.old_spec.tasks) if not (dag.keeps(task) or spec.is_builtin)]
+    return with_ancestors(dag.old_spec, reruns)
 
 
 def _used_seqs(inbox: Sequence[Batch], dags: Collection[OldDag]) -> dict[int, None]:

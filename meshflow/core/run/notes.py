@@ -105,8 +105,12 @@ WORDINGS = {
         "if so, clean up by hand, and move the set-up into a called task",
     ),
     Topic.KEPT_APPROVAL: Wording(
-        "a retry has kept an approval beside a new result of ",
-        "if the approval was about that result, check what has followed, and give the wait after=",
+        "a retry has kept an approval beside a new result or other arguments of ",
+        "if the approval was about these, check what has followed, and give the wait after= or about=",
+    ),
+    Topic.KEPT_AFTER_CHANGE: Wording(
+        "a retry has kept calls, although earlier ones were repeated, added, moved or left out: ",
+        "if they depend on such side effects, results may be wrong, so start a new run",
     ),
     Topic.BLOCKED_CLEANUP: Wording("a deadlock has kept these tasks from cleaning up: ", "do their work by hand"),
     Topic.EXCLUDED: Wording(

@@ -8,6 +8,7 @@ from itertools import islice
 from types import CodeType, FunctionType
 
 from meshflow.dependencies.observer import observer
+from meshflow.dependencies.states import status_of
 from meshflow.fingerprints.digest import digest_of
 from meshflow.ids import short_digest
 from meshflow.interpreter import byte_code
@@ -17,6 +18,7 @@ from meshflow.models.wiring import ValueOf
 from meshflow.processes.runner.call_roles import Role
 from meshflow.protocol.call_facts import CallFacts
 from meshflow.protocol.dependencies import Kind
+from meshflow.system.file_times import is_since
 from meshflow.tasks.call_wiring import WiredCall, named_arguments
 from meshflow.tasks.callees import own_functions
 
@@ -36,6 +38,7 @@ class CallDescriber:
         self._reads: set[str] = set()
         self._digested_count = 0
         self._read_digest = ""
+        self._uncompared: dict[str, None] = {}
         self.seen_failures: dict[str, None] = {}
         """The keys of the failed calls that the task has seen."""
         self._reported_count = 0
@@ -83,9 +86,23 @@ class CallDescriber:
         events = self._events[self._digested_count :]
         self._digested_count += len(events)
         for event in events:
-            if event.kind is Kind.READ and not event.name.endswith(".py"):
+            if event.kind in (Kind.READ, Kind.LISTED) and not event.name.endswith(".py"):
                 self._read_digest = short_digest(f"{self._read_digest} {event.state}".encode())
+                self._uncompared[event.name] = None
         return self._read_digest
+
+    def changed_reads(self, past: CallFacts) -> list[str]:
+        """The files and folders that the task has read with other content than when it first made this call. A path is
+        compared once. The digest alone would also differ if the process had cached a file."""
+        is_same = past.read_digest in ("", self._digest_of_reads())
+        paths = [*self._uncompared]
+        self._uncompared.clear()
+        return [] if is_same else [path for path in paths if _has_changed_since(path, past.at + past.lag_s)]
+
+
+def _has_changed_since(path: str, moment: float) -> bool:
+    status = status_of(path)
+    return status is None or is_since(status.st_ctime_ns, int(moment * 1e9))
 
 
 def _arguments(call: WiredCall) -> Iterator[tuple[str, str, str]]:

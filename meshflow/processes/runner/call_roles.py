@@ -110,6 +110,12 @@ def is_call_returned() -> bool:
     return _place(frame.f_code, frame.f_lasti).is_returned
 
 
+def is_call_discarded() -> bool:
+    """Whether that call is a statement, apart from `.result()` or `await`."""
+    frame = next(user_frames(sys._getframe()), None)
+    return frame is not None and _place(frame.f_code, frame.f_lasti).is_statement
+
+
 def is_last_call_of(task_code: CodeType | None) -> bool:
     """Whether the function of the task leaves such a block and returns, as soon as that call is made."""
     frame = next(user_frames(sys._getframe()))

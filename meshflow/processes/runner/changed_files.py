@@ -49,6 +49,9 @@ class ChangedFiles:
         self._written_folders: set[str] = set()
         self._replaced: set[str] = set()
         """Those to which this attempt has not only appended."""
+        self._waited_since: dict[str, float] = {}
+        """For each of those, when the first wait after its last write has begun."""
+        self._before_wait: list[str] = []
         self._referenced: set[str] = set()
         """The paths that this attempt may have given to compiled code."""
         self._outdated: set[str] = set()
@@ -116,6 +119,20 @@ class ChangedFiles:
         self._outdated_reads = []
         return paths
 
+    def note_wait(self, started_at: float) -> None:
+        """The caller makes a past call again that waits for a person, who may have edited its files since."""
+        self._read_events()
+        self._waited_since.update(dict.fromkeys(self._before_wait, started_at))
+        self._before_wait.clear()
+
+    def lost_edits(self) -> list[str]:
+        """At the end of the replay: the files that the caller has written again, although they had changed later."""
+        self._read_events()
+        times_ns = self._recording.replaced_times_ns
+        paths = [path for path, since in self._waited_since.items() if times_ns.get(path, 0) > since * 1e9]
+        self._waited_since.clear()
+        return paths
+
     def lost_outputs(self) -> list[str]:
         """At the end of the replay: the outputs that are gone, although neither the caller nor a call removes them."""
         self._read_events()
@@ -131,6 +148,8 @@ class ChangedFiles:
                 self._note_write(event.name)
                 if event.kind is Kind.WROTE:
                     self._replaced.add(event.name)
+                    self._waited_since.pop(event.name, None)
+                    self._before_wait.append(event.name)
             elif event.kind is Kind.READ:
                 if event.state == REFERENCED:
                     self._referenced.add(event.name)

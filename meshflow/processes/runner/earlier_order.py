@@ -77,6 +77,10 @@ class EarlierOrder:
         ended = [call for call in self.calls if call.has_ended and call.wait is None and not call.may_undo]
         return [call.name for call in ended if call.site not in self._keys]
 
+    def names_left_out(self) -> set[str]:
+        """Of all calls that were not made again, however they have ended."""
+        return {call.name for call in self.calls if call.site not in self._keys}
+
     def bypassed(self, code_names: Collection[str], is_kept: Callable[[str], bool]) -> list[str]:
         """The names of the completed calls that the caller has left out on its way to new ones. They are
         not merely deleted or edited: they are still among the `code_names`, or only an answer or a failure can

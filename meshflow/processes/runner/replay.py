@@ -16,6 +16,7 @@ from meshflow.errors import UsageError
 from meshflow.ids import short_digest
 from meshflow.processes.runner import idleness
 from meshflow.processes.runner.changed_files import ChangedFiles
+from meshflow.processes.runner.local_variables import changed_variables
 from meshflow.protocol.call_facts import CallFacts, PastCall
 from meshflow.protocol.outcomes import Note, Topic
 from meshflow.protocol.structs import replace
@@ -72,6 +73,7 @@ class Replay:
         self._offset_s: float | None = None
         """From the monotonic clock to the recorded time that the replay has reached."""
         self._moved_deadlines: set[str] = set()
+        self._changed_after_failure: list[str] = []
 
     @property
     def has_diverged(self) -> bool:
@@ -169,7 +171,7 @@ class Replay:
             return False
         skipped = next(iter(self._missing.values()), call)
         return self._has_repeated or (
-            skipped.made_turn < call.made_turn and skipped.name != call.name and _is_sequential()
+            skipped.made_turn < call.made_turn and skipped.name != call.name and idleness.is_sequential()
         )
 
     def _repeat(self, call: PastCall, topic: Topic | None, why: str) -> bool:
@@ -194,6 +196,7 @@ class Replay:
         if is_sleep and threading.current_thread() is not threading.main_thread():
             self._check_sleep(call)
         self._tick_off(key)
+        self._check_edits(call)
         self._latest_turn = max(self._latest_turn, call.made_turn)
         if not has_ended:
             self._running.add(key)
@@ -207,9 +210,33 @@ class Replay:
             if self.clock is not None:
                 self.clock.note_found(call.facts.at)
 
+    def check_own_state(self, key: str, changed_reads: Callable[[CallFacts], list[str]]) -> None:
+        """The caller has made a past call again. After a failure its state may be new, but then an answer may not
+        hold."""
+        call = self.calls[key]
+        if call.facts is None:
+            return
+        paths = changed_reads(call.facts)
+        has_answer = call.takes_value or call.has_wait_below
+        if call.is_before_failure:
+            self._changed_after_failure += paths
+            paths = self._changed_after_failure
+        if call.is_before_failure and not has_answer:
+            return
+        for path in paths[:1]:
+            self._tell(Topic.DIVERGED, "/state", f"has read {path} again, which has changed meanwhile")
+        for name in changed_variables(call.facts.variables)[:1] if not paths else ():
+            self._tell(Topic.DIVERGED, "/state", f"has another value in its variable {name!r} than before")
+
+    def _check_edits(self, call: PastCall) -> None:
+        if call.facts is not None and (call.takes_value or call.has_wait_below):
+            self._files.note_wait(call.facts.at + call.facts.lag_s)
+        for path in self._files.lost_edits()[:1] if not self._missing else ():
+            self._tell(Topic.REPLAYED_FILES, "/edits", f"has written {path} again, over a change during its wait")
+
     def _check_order(self, call: PastCall, ends: Mapping[str, CallEnd]) -> None:
         """Equal calls are told apart by their order alone, like the readings of a detector after each move."""
-        if call.made_turn < self._turns.get(call.attempt, 0) and not call.is_optional and _is_sequential():
+        if call.made_turn < self._turns.get(call.attempt, 0) and not call.is_optional and idleness.is_sequential():
             self._tell(Topic.DIVERGED, "/order", f"has called {_signature(call)} in another order than before")
         if not call.is_optional:
             self._turns[call.attempt] = call.made_turn
@@ -258,7 +285,7 @@ class Replay:
             self._latest_turn = math.inf
         if self._missing and not is_expected and name not in self._substitutes:
             self._substitutes[name] = facts
-            if _is_sequential():  # Otherwise the missing calls may still come.
+            if idleness.is_sequential():  # Otherwise the missing calls may still come.
                 self._report_extra(name)
                 self._report_missing(is_final=False)
 
@@ -355,9 +382,3 @@ def _difference(past: PastCall, now: CallFacts) -> str:
 def _running_loop() -> object:
     asyncio = sys.modules.get("asyncio")
     return None if asyncio is None else asyncio._get_running_loop()
-
-
-def _is_sequential() -> bool:
-    """Whether nothing else in this task could make a call."""
-    has_other_coroutines = _running_loop() is not None and len(sys.modules["asyncio"].all_tasks()) > 1
-    return not has_other_coroutines and idleness.is_single_threaded()

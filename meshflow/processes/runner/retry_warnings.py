@@ -4,6 +4,7 @@ from meshflow.interpreter import byte_code
 from meshflow.processes.runner.call_describer import CallDescriber
 from meshflow.processes.runner.call_roles import Checkpoint
 from meshflow.processes.runner.ended_calls import EndedCalls
+from meshflow.processes.runner.kept_sequence import KeptSequence
 from meshflow.protocol.outcomes import Note, Topic
 
 
@@ -13,19 +14,33 @@ class RetryWarnings:
     def __init__(self, ends: EndedCalls, describer: CallDescriber) -> None:
         self._ends = ends
         self._describer = describer
+        self.sequence = KeptSequence(ends)
         self._has_new = False
         self._has_call_beside_wait = False
+        self._last_answer = ""
+        """The key of the latest call that is a wait, or had one below it."""
+        self._new_after_answer: dict[tuple[str, str], None] = {}
+        """The names of the new calls, each with that key."""
         self._known: dict[str, Checkpoint] = {}
         """The keys of the calls that had cleaned up before the retry, with their places."""
 
-    def add(self, key: str, site: str, *, may_undo: bool, is_beside_wait: bool) -> None:
+    def add(self, key: str, name: str, site: str, *, may_undo: bool, is_beside_wait: bool) -> None:
         """The current thread makes a call that is no wait. `is_beside_wait`: it has not seen the answer to one."""
+        self.sequence.note_made(key, name, site)
         self._has_call_beside_wait |= is_beside_wait
         earlier = self._ends.earlier.call_at(site)
+        if earlier is not None and earlier.answer_turn:
+            self._last_answer = key
         if earlier is None:
             self._has_new |= may_undo
+            if self._ends.earlier.calls:
+                self._new_after_answer[name, self._last_answer] = None
         elif earlier.has_cleanups or (may_undo and earlier.may_undo):
             self._known[key] = Checkpoint.here()
+
+    def add_wait(self, key: str) -> None:
+        """The current thread calls `wait_for`."""
+        self._last_answer = key
 
     def skipped_calls(self) -> list[Note]:
         """A new clean-up may undo calls that the task has not made again, as a refund does with a shipped order. And a
@@ -33,13 +48,23 @@ class RetryWarnings:
         earlier = self._ends.earlier
         names = earlier.left_behind() if self._has_new else []
         if earlier.calls and not names:
-            codes = [code for own in self._describer.own_code for code in byte_code.nested(own)]
-            names = earlier.bypassed({name for code in codes for name in code.co_names}, self._is_kept)
+            names = earlier.bypassed(self._code_names(), self._is_kept)
         return [Note(Topic.SKIPPED_CALL, repr(name), name) for name in names[:1]]
 
+    def changed_sequence(self) -> list[Note]:
+        """See `KeptSequence`."""
+        return self.sequence.notes(self._code_names()) if self._ends.earlier.calls else []
+
+    def _code_names(self) -> set[str]:
+        return {name for own in self._describer.own_code for code in byte_code.nested(own) for name in code.co_names}
+
     def kept_approvals(self) -> list[Note]:
-        """A wait may have got its answer before the task has made the call that the person had judged."""
-        names = self._ends.earlier.renewed_before_answer(self._is_kept) if self._has_call_beside_wait else []
+        """A wait may have got its answer before the task has made the call that the person had judged. Or it
+        has released a call with other arguments than before."""
+        earlier = self._ends.earlier
+        names = earlier.renewed_before_answer(self._is_kept) if self._has_call_beside_wait else []
+        left_out = earlier.names_left_out()
+        names += [name for name, answer in [*self._new_after_answer] if name in left_out and self._is_kept(answer)]
         return [Note(Topic.KEPT_APPROVAL, repr(name), name) for name in names[:1]]
 
     def _is_kept(self, key: str) -> bool:

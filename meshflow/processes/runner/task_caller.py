@@ -37,6 +37,7 @@ from meshflow.processes.runner.caller_termination import is_in_call_code
 from meshflow.processes.runner.elapsed_time import condition_on_elapsed_time, use_of_elapsed_time
 from meshflow.processes.runner.ended_calls import EndedCalls
 from meshflow.processes.runner.guarded_calls import GuardedCalls
+from meshflow.processes.runner.local_variables import digests_of_variables
 from meshflow.processes.runner.owner_channel import CallClient, CallsRefused, OwnerChannel, RunStopping
 from meshflow.processes.runner.retry_warnings import RetryWarnings
 from meshflow.protocol.outcomes import Cause, Note, Outcome, Topic
@@ -275,6 +276,8 @@ class TaskCaller:
         facts = self._describer.facts(call, role, self._now())
         if role.has_handlers and self._with_effects and not call.is_wait and (blocks := self._checkpoint.blocks):
             facts = replace(facts, own_cleanup=self._own_cleanups.place_in_blocks(blocks))
+        if call.is_wait or not self._with_effects:
+            facts = replace(facts, variables=digests_of_variables())
         facts = self._ends.earlier.complete(facts, call.dag.result_task, identity.site)
         return self._requests.request(call, identity, fingerprints, facts)
 
@@ -300,7 +303,9 @@ class TaskCaller:
             self._track(key, call)
             if not call.is_wait:
                 self._has_undone |= role.may_undo
-                self._retry_warnings.add(key, identity.site, may_undo=role.may_undo, is_beside_wait=is_beside_wait)
+                self._retry_warnings.add(
+                    key, call.dag.result_task, identity.site, may_undo=role.may_undo, is_beside_wait=is_beside_wait
+                )
             if role.has_handlers and not role.is_cleanup:
                 self._guarded.add(key, call.dag.result_task)
         if role.has_handlers and not role.is_cleanup and is_last_call_of(self._task_code):
@@ -311,6 +316,7 @@ class TaskCaller:
 
     def _note_found(self, replay: "Replay", key: str, *, is_sleep: bool) -> None:
         replay.note_found(key, self._ends.by_key, is_sleep=is_sleep)
+        replay.check_own_state(key, self._describer.changed_reads)
         if not replay.is_behind and not self._has_caught_up:
             self._has_caught_up = True
             self._owner.ask(CallEnds, ReadEnds(self._ends.count, has_caught_up=True))
@@ -363,6 +369,7 @@ class TaskCaller:
             self._unseen_answers.discard(earlier._key)
         if call.is_wait and not call.is_sleep:
             self._unseen_answers.add(key)
+            self._retry_warnings.add_wait(key)
         if call.is_wait:
             self._unused_waits[key] = None
         else:
@@ -408,6 +415,7 @@ class TaskCaller:
         self._deferred.start()
         end = self._ends.first(keys)
         self._unseen_answers.discard(end.key)
+        self._retry_warnings.sequence.note_seen(end.key)
         if end.failure is not None:
             self._note_failure(end.key, is_raised=False)
         return end.key
@@ -456,6 +464,7 @@ class TaskCaller:
                 RunStopping()
             )
         results = [self._load(value, end.name) for value in values]
+        self._retry_warnings.sequence.note_seen(key, is_none=all(each is None for each in results))
         return results if end.is_map else next(iter(results), None)
 
     def _mark_read(self, key: str, *, raises: bool = False) -> CallEnd:
@@ -610,6 +619,7 @@ class TaskCaller:
             if self._owner.refusal is None and not self._owner.is_told_to_end:
                 notes += self._retry_warnings.skipped_calls()
                 notes += self._retry_warnings.kept_approvals()
+                notes += self._retry_warnings.changed_sequence()
         for note in notes:
             self._owner.warn(note)
 

@@ -78,6 +78,10 @@ class RetryPlan(Protocol):
     def doubts(self) -> tuple[str, ...]:
         """Sentences about results that may differ from those of a new run."""
 
+    @property
+    def notices(self) -> tuple[str, ...]:
+        """Sentences about earlier retries of the run, and about kept approvals and set-ups."""
+
     def start(self) -> "RunHandle":
         """Create the new run."""
 
@@ -500,6 +504,8 @@ class RunHandle:
                 contains its id.
         """
         planned = self.plan_retry(arguments, **options)
+        for sentence in planned.notices:
+            _LOG.warning("run %s: %s", self.id, sentence)
         for doubt in planned.doubts:
             warnings.warn(doubt, stacklevel=2)
         return planned.start()

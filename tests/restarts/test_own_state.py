@@ -1,0 +1,105 @@
+"""A restarted caller runs its own code again, and so may go on with other values than plain Python would have."""
+
+import os
+import time
+from pathlib import Path
+
+import pytest
+
+from meshflow.protocol.records import State
+
+PAYMENT = """
+@task(retries=1)
+def root(folder, x):
+    amount = {amount}
+    act(folder, "check").result()
+    {approval}
+    {failure}
+    act(folder, f"pay{{amount}}").result()
+"""
+READ = "Path('bills/7').read_text()"
+APPROVAL = "wait_for('ok').result()"
+FAILURE = "if amount == '10': Path('bills/7').write_text('99'); act(folder, 'log').result(); 1 / 0"
+
+
+@pytest.fixture(autouse=True)
+def bills(mesh):
+    Path("bills").mkdir()
+    Path("bills/7").write_text("10")
+
+
+@pytest.mark.parametrize(
+    ("amount", "file", "text", "changed"),
+    [
+        (READ, "bills/7", "9999", "bills/7"),
+        (READ, "bills/7", "10", ""),
+        (READ, "bills/8", "9999", ""),
+        ("len(os.listdir('bills'))", "bills/8", "1", "bills"),
+        ("len(os.listdir('bills'))", "bills/7", "1", ""),
+    ],
+)
+def test_a_restart_reports_a_file_that_the_caller_has_read_before_a_change(story, amount, file, text, changed):
+    story.start(PAYMENT.format(amount=amount, approval=APPROVAL, failure=""))
+    story.reach("ok")
+    Path(file).write_text(text)
+    story.restart_at("ok")
+    assert story.finish(ok=True) is State.COMPLETED
+    if changed:
+        assert f"{changed} again, which has changed meanwhile" in story.warnings
+    else:
+        assert story.warnings == ""
+
+
+@pytest.mark.parametrize(("approval", "is_reported"), [(APPROVAL, True), ("", False)])
+def test_after_a_failure_only_a_kept_answer_depends_on_the_old_file(story, approval, is_reported):
+    story.start(PAYMENT.format(amount=READ, approval=approval, failure=FAILURE))
+    if approval:
+        story.run.send("ok", True)
+    assert story.finish() is State.COMPLETED
+    assert ("has changed meanwhile" in story.warnings) == is_reported
+
+
+@pytest.mark.parametrize(
+    ("amount", "approval", "is_reported"),
+    [
+        ("os.urandom(8).hex()", APPROVAL, True),
+        ("{'text': [os.getpid()]}", APPROVAL, True),
+        ("1", f"amount = os.getpid(); {APPROVAL}", True),
+        ("os.getpid()", f"amount = amount - os.getpid(); {APPROVAL}", True),
+        ("'same'", APPROVAL, False),
+        ("1; label = os.getpid()", f"{APPROVAL}; print(label)", False),
+        ("1; unused = os.getpid()", APPROVAL, False),
+        ("1; start = time.time()", f"{APPROVAL}; duration = time.time() - start; print(duration)", False),
+        ("1; scratch = f'/scratch/{os.getpid()}'", f"{APPROVAL}; assert scratch", False),
+    ],
+)
+def test_a_restart_reports_a_variable_with_another_value(story, amount, approval, is_reported):
+    story.start(PAYMENT.format(amount=amount, approval=approval, failure=""))
+    story.restart_at("ok")
+    assert story.finish(ok=True) is State.COMPLETED
+    assert ("has another value in its variable 'amount'" in story.warnings) == is_reported
+    assert ("variable" in story.warnings) == is_reported
+
+
+@pytest.mark.parametrize("is_edited", [True, False])
+def test_a_restart_reports_the_edit_of_a_draft_that_it_has_written_over(story, is_edited):
+    story.start(PAYMENT.format(amount="1; Path('draft').write_text('first')", approval=APPROVAL, failure=""))
+    story.reach("ok")
+    if is_edited:
+        Path("draft").write_text("corrected")
+        os.utime("draft", (0, time.time() + 1))  # The clock of the disk may lag.
+    story.restart_at("ok")
+    assert story.finish(ok=True) is State.COMPLETED
+    assert ("draft again, over a change during its wait" in story.warnings) == is_edited
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ("1; given = locals(); later = 2", "assert 'later' not in given"),
+        ("1; large = Declined(); alive = weakref.ref(large)", "del large; assert alive() is None"),
+    ],
+)
+def test_the_comparison_of_variables_does_not_change_them(story, before, after):
+    story.start("import weakref" + PAYMENT.format(amount=before, approval=after, failure=""))
+    assert (story.finish(), story.effects) == (State.COMPLETED, "check pay1")
