@@ -14,7 +14,7 @@ from itertools import product
 from typing import TYPE_CHECKING, Any
 
 from meshflow.client.dependency_check import Inspector
-from meshflow.client.other_retries import check_at_most_once, notice_of, retries_of
+from meshflow.client.other_retries import check_at_most_once, notice_of, other_retries
 from meshflow.client.reloading import CannotReload, Reloader, flow_tasks, spec_of
 from meshflow.core.retry.changes import DOWNSTREAM, Revision
 from meshflow.core.retry.retry import Plan, Rerun, Retry, restart_advice
@@ -101,9 +101,9 @@ class PlannedRetry:
             raise NotRetryable("\n".join([str(refusal), *reloader.file_notes])) from refusal.__cause__
         self.other_versions: Sequence[str] = self._plan.other_versions
         """The packages and programs with which kept results were made, if other versions would run now."""
-        self._other_retries = retries_of(client, old) if _part is None else []
+        self._other_retries = other_retries(client, old) if _part is None else []
         if not rerun_at_most_once:
-            check_at_most_once(client, old, self._other_retries)
+            check_at_most_once(client, old, self._other_retries, [each.task for each in self._plan.again])
         if old.has_parts and not rerun_at_most_once:
             _refuse_at_most_once(client, old, [each.task for each in self._plan.again])
 

@@ -2,6 +2,15 @@
 
 from meshflow.protocol.structs import Struct
 
+Variables = tuple[tuple[str, str], ...]
+"""Names and digests."""
+
+
+def differing_variables(before: Variables, now: Variables) -> list[str]:
+    """The names that both have, with other digests."""
+    digests = dict(now)
+    return [name for name, digest in before if digests.get(name, digest) != digest]
+
 
 class CallFacts(Struct, tag=240):
     """How a call was made."""
@@ -37,9 +46,9 @@ class CallFacts(Struct, tag=240):
     read_digest: str = ""
     """Of all files and folders that the caller itself has read so far."""
     has_other_reads: bool = False
-    """Whether that differs from the one in `EarlierCall`."""
-    variables: tuple[tuple[str, str], ...] = ()
-    """For a wait and for the first call: the names and digests of plain local variables that the caller uses later."""
+    """Whether that differs from the one in `EarlierCall`; or for a wait without `about`, one of the `variables`."""
+    variables: Variables = ()
+    """For a wait and for the first call: the plain local variables that the caller uses later."""
 
 
 class PastCall(Struct, tag=241):

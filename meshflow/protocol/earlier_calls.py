@@ -1,6 +1,7 @@
 """What a retry knows about the calls that tasks have made in the runs before it (`docs/internals/reuse.md`)."""
 
 from meshflow.ids import short_digest
+from meshflow.protocol.call_facts import Variables
 from meshflow.protocol.inbox import ValueWait
 from meshflow.protocol.records import TaskEnded
 from meshflow.protocol.structs import Struct, replace
@@ -62,6 +63,8 @@ class EarlierCall(Struct, tag=211):
     """Whether it has completed after a clean-up of its own."""
     is_added: bool = False
     """Whether a retry has added it to the earlier calls of its caller, and it has never completed."""
+    variables: Variables = ()
+    """From the same `CallFacts` as `read_digest`."""
 
     def without_answer(self) -> "EarlierCall":
         """The call, for which a person is asked again if it is a wait."""

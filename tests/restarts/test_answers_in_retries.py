@@ -488,9 +488,19 @@ def test_a_caller_that_finds_other_files_asks_again(story, names):
     assert (story.finish(ok=True), story.effects) == (State.COMPLETED, "a c")
 
 
+def test_a_wait_without_a_subject_asks_again_if_a_variable_has_changed(story):
+    fail_at_third_invoice(story, "'abc'")
+    Path("flow.py").write_text(Path("flow.py").read_text().replace("in 'abc'", "in 'bc'"))
+    story.run = story.run.retry()
+    assert (questions(story), story.effects) == ([""], "a")
+    story.run.send("ok", False)
+    assert (story.finish(ok=True), story.effects) == (State.COMPLETED, "a c")
+
+
 def test_a_kept_answer_that_releases_a_call_with_other_arguments_is_reported(story):
     fail_at_third_invoice(story, "'abc'")
-    assert story.retry("in 'abc'", "in 'b'") is State.COMPLETED
+    Path("flow.py").write_text(Path("flow.py").read_text().replace("pay(name, folder).r", "pay('b', folder).r"))
+    assert story.retry("in 'abc'", "in 'a'") is State.COMPLETED
     assert "has kept an approval beside a new result or other arguments of 'pay'" in story.warnings
 
 
@@ -520,3 +530,28 @@ def test_a_second_retry_of_a_run_names_the_first_one(story, is_once):
         with pytest.raises(NotRetryable, match=f"already retried as {story.run.id}, whose task 'act'"):
             first.retry()
     assert f"already retried as {story.run.id} (completed)" in str(first.plan_retry(rerun_at_most_once=is_once))
+
+
+def test_a_retry_does_not_repeat_the_task_with_at_most_once_of_a_sibling(story):
+    story.start(ONCE.format(is_once=True))
+    assert story.finish() is State.FAILED
+    first = story.run
+    assert story.retry() is State.FAILED
+    sibling = story.run
+    (story.ledger.folder / "repaired").touch()
+    story.run = first.retry()
+    assert (story.finish(), story.effects) == (State.COMPLETED, "pay")
+    with pytest.raises(NotRetryable, match="has at_most_once"):
+        sibling.retry()
+
+
+def test_another_retry_does_not_matter_if_its_task_with_at_most_once_is_kept(story, no_chains):
+    fail_after_approval(story, "pay(10, gate.options(at_most_once=True)(wait_for('ok')), folder)")
+    first = story.run
+    assert story.retry(again=["gate"], rerun_at_most_once=True) is State.COMPLETED
+    assert [each.task for each in first.plan_retry().again] == ["pay"]
+
+
+def test_a_value_that_a_kept_task_has_got_is_not_asked_for_again(story, no_chains):
+    fail_after_approval(story, "pay(10, ok := wait_for('ok'), folder, after=gate(ok))")
+    assert (story.retry("pay(10, ok", "pay(11, ok"), story.effects) == (State.COMPLETED, "11")

@@ -67,6 +67,7 @@ def test_after_a_failure_only_a_kept_answer_depends_on_the_old_file(story, appro
         ("1", f"amount = os.getpid(); {APPROVAL}", True),
         ("os.getpid()", f"amount = amount - os.getpid(); {APPROVAL}", True),
         ("'same'", APPROVAL, False),
+        ("os.urandom(100_000)", f"{APPROVAL}; amount = len(amount)", False),
         ("1; label = os.getpid()", f"{APPROVAL}; print(label)", False),
         ("1; unused = os.getpid()", APPROVAL, False),
         ("1; start = time.time()", f"{APPROVAL}; duration = time.time() - start; print(duration)", False),
@@ -97,9 +98,19 @@ def test_a_restart_reports_the_edit_of_a_draft_that_it_has_written_over(story, i
     ("before", "after"),
     [
         ("1; given = locals(); later = 2", "assert 'later' not in given"),
+        ("1; exec('added = 5')", "assert sys.version_info >= (3, 13) or eval('added') == 5"),
         ("1; large = Declined(); alive = weakref.ref(large)", "del large; assert alive() is None"),
     ],
 )
 def test_the_comparison_of_variables_does_not_change_them(story, before, after):
-    story.start("import weakref" + PAYMENT.format(amount=before, approval=after, failure=""))
+    story.start("import sys, weakref" + PAYMENT.format(amount=before, approval=after, failure=""))
     assert (story.finish(), story.effects) == (State.COMPLETED, "check pay1")
+
+
+def test_the_draft_of_an_earlier_restart_is_no_edit(story):
+    approvals = f"{APPROVAL}; wait_for('second').result()"
+    story.start(PAYMENT.format(amount="1; Path('draft').write_text('first')", approval=approvals, failure=""))
+    story.restart_at("ok")
+    story.run.send("ok", True)
+    story.restart_at("second")
+    assert (story.finish(second=True), story.warnings) == (State.COMPLETED, "")

@@ -47,6 +47,8 @@ class WaitContexts:
         parents = [each for parent, _ in fold.parents(task) for each in (parent, *fold.instances(parent))]
         parts: list[object] = [call.path, call.key, translate(fold.tasks.names[task], call.local_names)]
         parts += [fold.ends[each].value for each in parents if each in fold.ends]
+        if call.facts is not None and call.result == task and not fold.tasks.shapes[task].wait_about:
+            parts += call.facts.variables  # One of them may be the subject.
         while call is not None:
             parts += [self._made_before[call.result], self._results_of(call.caller)]
             parts += [call.facts.read_digest] if call.facts is not None and call.facts.read_digest else []

@@ -25,6 +25,7 @@ from meshflow.core.run.caught_failures import (
 )
 from meshflow.core.run.task_table import AttemptRow, attempt_rows
 from meshflow.ids import NO_NODE, RunId
+from meshflow.protocol.call_facts import Variables
 from meshflow.protocol.earlier_calls import EarlierCall, EarlierCalls, EarlierTask
 from meshflow.protocol.graph import OF_LISTS
 from meshflow.protocol.inbox import ValueWait
@@ -49,6 +50,7 @@ class _LoggedCall(Struct, frozen=False):
     turn: int = 0
     answer_turn: int = 0
     read_digest: str = ""
+    variables: Variables = ()
     is_renewed: bool = False
     """Whether a task in or below it has made a new result."""
 
@@ -143,6 +145,7 @@ class CallArchive:
         logged = _LoggedCall(entry.caller, entry.site, entry.is_cleanup, is_wait, dict.fromkeys(tasks), dag.is_workflow)
         logged.turn = self._turn if entry.kept_wait else 0
         logged.read_digest = "" if entry.facts is None else entry.facts.read_digest
+        logged.variables = () if entry.facts is None else entry.facts.variables
         self._logged.update(dict.fromkeys(tasks, logged))
         if entry.kept_wait is not None:
             self._replayed.update(dict.fromkeys(self._with_calling_tasks(dag.result)))
@@ -218,7 +221,9 @@ class CallArchive:
         wait = self._logged[task]
         for logged in filter(None, map(self._logged.get, self._with_calling_tasks(task))):
             calls = self.calls[self.paths[logged.caller]]
-            calls[logged.site] = replace(calls[logged.site], was_answered=True, read_digest=logged.read_digest)
+            calls[logged.site] = replace(
+                calls[logged.site], was_answered=True, read_digest=logged.read_digest, variables=logged.variables
+            )
             if logged is not wait:
                 logged.answer_turn = max(logged.answer_turn, wait.turn)
 

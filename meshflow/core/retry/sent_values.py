@@ -47,12 +47,14 @@ def outdated_waits(dag: OldDag) -> list[int]:
 
 
 def waits_for_other_arguments(dag: OldDag) -> list[int]:
-    """The kept waits without parents whose values go to a task with changed arguments, such as another amount."""
+    """The kept waits without parents whose values go to a task with changed arguments, such as another amount. A
+    value that a kept task has got too must stay."""
     if not any(shape.wait_name for shape in dag.old_spec.kinds):
         return []
     children = {edge.child: None for edge in dag.old_spec.edges}
     edges = [edge for edge in dag.old_spec.edges if edge.parent not in children and dag.keeps(edge.parent)]
-    edges = [edge for edge in edges if _has_answer(dag, edge.parent)]
+    shared = {edge.parent: None for edge in edges if dag.keeps(edge.child)}
+    edges = [edge for edge in edges if _has_answer(dag, edge.parent) and edge.parent not in shared]
     return [*{edge.parent: None for edge in edges if _has_other_arguments(dag, edge.child)}]
 
 

@@ -125,6 +125,11 @@ class ChangedFiles:
         self._waited_since.update(dict.fromkeys(self._before_wait, started_at))
         self._before_wait.clear()
 
+    def note_rewrite(self) -> None:
+        """The replay comes to the calls of the next attempt, which had written the files again too."""
+        self._before_wait += self._waited_since
+        self._waited_since.clear()
+
     def lost_edits(self) -> list[str]:
         """At the end of the replay: the files that the caller has written again, although they had changed later."""
         self._read_events()

@@ -4,7 +4,7 @@ from collections.abc import Callable, Collection
 
 from meshflow.attempts.earlier_calls import REPEAT_ADVICE, UNDONE
 from meshflow.errors import UsageError
-from meshflow.protocol.call_facts import CallFacts
+from meshflow.protocol.call_facts import CallFacts, differing_variables
 from meshflow.protocol.earlier_calls import EarlierCall, EarlierCalls
 from meshflow.protocol.structs import replace
 
@@ -53,6 +53,8 @@ class EarlierOrder:
                 earlier_turn=self._replaced_turn(name),
                 is_added=not facts.may_undo,
             )
+        has_no_subject = earlier.wait is not None and not earlier.wait.about
+        has_other_variables = has_no_subject and bool(differing_variables(earlier.variables, facts.variables))
         return replace(
             facts,
             lacks_setup=earlier.lacks_setup,
@@ -60,7 +62,7 @@ class EarlierOrder:
             earlier_turn=earlier.turn,
             answer_turn=earlier.answer_turn,
             is_added=earlier.is_added,
-            has_other_reads=earlier.read_digest not in ("", facts.read_digest),
+            has_other_reads=has_other_variables or earlier.read_digest not in ("", facts.read_digest),
         )
 
     def _replaced_turn(self, name: str) -> int:

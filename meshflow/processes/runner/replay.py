@@ -58,6 +58,7 @@ class Replay:
         """Of the calls that this attempt has made. A new call is later than all others."""
         self._turns: dict[int, int] = {}
         """For each earlier attempt, the turn of its call that was found last."""
+        self._latest_attempt = 0
         self._has_repeated = False
         self._has_started_any = False
         self._running: set[str] = set()
@@ -229,6 +230,9 @@ class Replay:
             self._tell(Topic.DIVERGED, "/state", f"has another value in its variable {name!r} than before")
 
     def _check_edits(self, call: PastCall) -> None:
+        if call.attempt > self._latest_attempt:
+            self._latest_attempt = call.attempt
+            self._files.note_rewrite()
         if call.facts is not None and (call.takes_value or call.has_wait_below):
             self._files.note_wait(call.facts.at + call.facts.lag_s)
         for path in self._files.lost_edits()[:1] if not self._missing else ():
