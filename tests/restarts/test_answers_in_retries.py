@@ -414,15 +414,25 @@ def fail_after_approval(story, expression):
     (story.ledger.folder / "repaired").touch()
 
 
-@pytest.mark.parametrize(
-    ("old", "new", "asked"),
-    [("pay(10, wait", "pay(9999, wait", ["bill"]), ("str(amount)", "str(amount + 0)", [])],
-)
-def test_a_task_with_other_arguments_needs_a_new_approval(story, old, new, asked):
+def test_the_plan_says_that_a_task_with_other_arguments_gets_the_old_answer(story):
     fail_after_approval(story, "pay(10, wait_for('ok', about='bill'), folder)")
-    Path("flow.py").write_text(Path("flow.py").read_text().replace(old, new))
+    Path("flow.py").write_text(Path("flow.py").read_text().replace("pay(10, wait", "pay(9999, wait"))
+    assert "pay has other arguments, but gets the old answer; to ask again, add --again ok." in str(
+        story.run.plan_retry()
+    )
+
+
+def test_waits_in_a_loop_of_a_workflow_ask_again_for_other_arguments(story, no_chains):
+    footer = "\n@workflow\ndef main(folder: str):\n    for each in (1, 2, 3): pay(each, wait_for('ok'), folder)\n"
+    story.start(PAYMENT, footer=footer)
+    (story.ledger.folder / "repaired").touch()
+    story.run.send("ok", True)
+    story.run.send("ok", False)
+    assert story.finish(ok=True) is State.COMPLETED
+    Path("flow.py").write_text(Path("flow.py").read_text().replace("(1, 2, 3)", "(7, 8, 3)"))
+    before = story.effects
     story.run = story.run.retry()
-    assert questions(story) == asked
+    assert (questions(story)[:1], story.effects) == ([""], before)
 
 
 @pytest.mark.parametrize(
@@ -552,6 +562,21 @@ def test_another_retry_does_not_matter_if_its_task_with_at_most_once_is_kept(sto
     assert [each.task for each in first.plan_retry().again] == ["pay"]
 
 
-def test_a_value_that_a_kept_task_has_got_is_not_asked_for_again(story, no_chains):
-    fail_after_approval(story, "pay(10, ok := wait_for('ok'), folder, after=gate(ok))")
-    assert (story.retry("pay(10, ok", "pay(11, ok"), story.effects) == (State.COMPLETED, "11")
+REVIEWED = """
+@task
+def root(folder, x):
+    if wait_for("ok", about="draft").result():
+        act(folder, "charge").result()
+        assert Path(folder, "repaired").exists()
+"""
+
+
+@pytest.mark.parametrize("answer", [False, True])
+def test_a_new_answer_that_leaves_a_finished_call_out_is_reported(story, answer):
+    story.start(REVIEWED)
+    assert story.finish(ok=True) is State.FAILED
+    (story.ledger.folder / "repaired").touch()
+    story.run = story.run.retry(again=["ok"])
+    assert questions(story) == ["draft"]
+    assert story.finish(ok=answer) is State.COMPLETED
+    assert ("which had called 'act'" in story.warnings) == (not answer)

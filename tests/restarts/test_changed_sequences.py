@@ -60,11 +60,14 @@ def retried(story, body, positions):
         (LABELLED, "[1, 5, 3]", "'move' after 'expose'"),
         (WITH_HANDLE, "[1, 5, 3]", "'expose' after 'shutter'"),
         (OPENED, "[1, 2, 3, 4]", "'shutter' after 'expose'"),
-        (OPTIONAL, "[1]", "'expose' after 'move'"),
     ],
 )
 def test_a_call_that_is_kept_after_changed_ones_is_reported(story, body, positions, pair):
-    assert f"moved or left out: {pair};" in retried(story, body, positions)
+    assert f"moved or removed: {pair};" in retried(story, body, positions)
+
+
+def test_a_call_that_is_left_out_is_reported(story):
+    assert "another path than the earlier attempt, which had called 'move'" in retried(story, OPTIONAL, "[1]")
 
 
 @pytest.mark.parametrize(

@@ -9,6 +9,8 @@ import pytest
 from meshflow.protocol.records import State
 
 PAYMENT = """
+import dataclasses, datetime, decimal
+
 @task(retries=1)
 def root(folder, x):
     amount = {amount}
@@ -66,11 +68,15 @@ def test_after_a_failure_only_a_kept_answer_depends_on_the_old_file(story, appro
         ("{'text': [os.getpid()]}", APPROVAL, True),
         ("1", f"amount = os.getpid(); {APPROVAL}", True),
         ("os.getpid()", f"amount = amount - os.getpid(); {APPROVAL}", True),
+        ("decimal.Decimal(os.getpid())", APPROVAL, True),
+        ("datetime.datetime.now().replace(year=2000)", APPROVAL, True),
+        ("dataclasses.make_dataclass('Bill', ['total'])(os.getpid())", APPROVAL, True),
+        ("dataclasses.make_dataclass('Bill', ['total'], repr=False)(1)", f"{APPROVAL}; amount = amount.total", False),
         ("'same'", APPROVAL, False),
         ("os.urandom(100_000)", f"{APPROVAL}; amount = len(amount)", False),
         ("1; label = os.getpid()", f"{APPROVAL}; print(label)", False),
         ("1; unused = os.getpid()", APPROVAL, False),
-        ("1; start = time.time()", f"{APPROVAL}; duration = time.time() - start; print(duration)", False),
+        ("1; start = time.time()", f"{APPROVAL}; print(time.time() - start)", False),
         ("1; scratch = f'/scratch/{os.getpid()}'", f"{APPROVAL}; assert scratch", False),
     ],
 )
@@ -114,3 +120,34 @@ def test_the_draft_of_an_earlier_restart_is_no_edit(story):
     story.run.send("ok", True)
     story.restart_at("second")
     assert (story.finish(second=True), story.warnings) == (State.COMPLETED, "")
+
+
+SWAPPED = """
+import dataclasses
+
+@dataclasses.dataclass
+class Order:
+    number: int
+
+async def one(folder, order):
+    return order, await {call}
+
+@task
+async def root(folder, x):
+    is_again = Path(folder, "started").exists()
+    Path(folder, "started").mkdir(exist_ok=True)
+    await act(folder, "begin")
+    numbers = sorted(range(3), reverse=is_again and {is_swapped})
+    await asyncio.gather(*[one(folder, Order(number)) for number in numbers])
+    await wait_for("ok")
+"""
+
+
+@pytest.mark.parametrize("is_swapped", [True, False])
+@pytest.mark.parametrize("call", ["act(folder, 'expose')", "meshflow.sleep(0)"])
+def test_a_restart_reports_coroutines_that_have_swapped_equal_calls(story, call, is_swapped):
+    story.start("import meshflow" + SWAPPED.format(call=call, is_swapped=is_swapped))
+    story.restart_at("ok")
+    assert story.finish(ok=True) is State.COMPLETED
+    assert ("another value in its variable 'order'" in story.warnings) == is_swapped
+    assert bool(story.warnings) == is_swapped

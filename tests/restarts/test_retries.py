@@ -331,7 +331,7 @@ def test_calls_that_update_one_database_do_not_invalidate_each_other_in_a_retry(
 
 
 OWN_CLEANUP = """
-import logging, sys
+import importlib, logging, sys
 from meshflow import wait
 
 def close(folder):
@@ -493,6 +493,7 @@ OPEN = "act(folder, 'open').result()\n    "
         ),
         (OPEN + "if is_first(folder): close(folder); sys.exit('no beam')", True),
         (OPEN + "if not check(folder): raise OSError", True),
+        ("name = 'json' + '.absent' * is_first(folder)\n    " + OPEN + "importlib.import_module(name)", False),
         (OPEN + "reply = os.system('true')\n    if is_first(folder): raise OSError", True),
         (OPEN + "if is_first(folder): lamp = os.open(folder, 0); raise OSError", True),
         (OPEN + "size = os.stat(folder)\n    if is_first(folder): raise OSError(os.fspath(folder))", False),

@@ -387,3 +387,22 @@ def test_a_repeated_caller_may_write_other_files_than_its_calls(script, tmp_path
     assert script.run.plan_retry().doubts == ()
     script.retry()
     assert (tmp_path / "table").read_text() == "abc"
+
+
+def test_an_approval_that_is_kept_although_its_edited_draft_is_written_again_is_reported(script, tmp_path):
+    run = script.submit("""
+        @task
+        def write():
+            Path(FOLDER, "draft").write_text("first")
+
+        @task
+        def parent():
+            write().result()
+            return check(wait_for("ok", about="draft").result()).result()
+    """)
+    eventually(run.waits, "the run waits")
+    (tmp_path / "draft").write_text("corrected")
+    run.send("ok", True)
+    assert finish(run) is State.FAILED
+    script.retry(FIX)
+    assert "kept an approval beside a new result or other arguments of 'write'" in " ".join(script.run.notes)

@@ -6,6 +6,7 @@ that a task has called is offered again, to a wait with the same context (`core/
 """
 
 import math
+from collections import Counter
 from collections.abc import Collection, Sequence
 
 from meshflow.core.retry.changes import arguments_of, with_ancestors
@@ -47,15 +48,20 @@ def outdated_waits(dag: OldDag) -> list[int]:
 
 
 def waits_for_other_arguments(dag: OldDag) -> list[int]:
-    """The kept waits without parents whose values go to a task with changed arguments, such as another amount. A
-    value that a kept task has got too must stay."""
+    """The kept waits that only their order tells apart, and whose values go to a task with changed arguments."""
+    tasks = dag.old_spec.tasks
     if not any(shape.wait_name for shape in dag.old_spec.kinds):
         return []
     children = {edge.child: None for edge in dag.old_spec.edges}
-    edges = [edge for edge in dag.old_spec.edges if edge.parent not in children and dag.keeps(edge.parent)]
-    shared = {edge.parent: None for edge in edges if dag.keeps(edge.child)}
-    edges = [edge for edge in edges if _has_answer(dag, edge.parent) and edge.parent not in shared]
-    return [*{edge.parent: None for edge in edges if _has_other_arguments(dag, edge.child)}]
+    counts = Counter(spec.wait_name for spec in tasks)
+    waits = [task for task in _with_changed_receivers(dag) if task not in children]
+    return [task for task in waits if counts[tasks[task].wait_name] > 1 and not tasks[task].wait_about]
+
+
+def _with_changed_receivers(dag: OldDag) -> dict[int, int]:
+    """The kept answers that go to a task with changed arguments, such as another amount, each with that task."""
+    edges = [edge for edge in dag.old_spec.edges if _has_answer(dag, edge.parent) and dag.keeps(edge.parent)]
+    return {edge.parent: edge.child for edge in edges if _has_other_arguments(dag, edge.child)}
 
 
 def _has_answer(dag: OldDag, task: int) -> bool:
@@ -74,6 +80,11 @@ def reused_answer(dag: OldDag, unanswered: Collection[str]) -> list[str]:
     The called waits with the names in `unanswered` ask again."""
     history = dag.history
     answered = [task for task in range(len(history.table.tasks)) if _has_answer(dag, task)]
+    for task, receiver in _with_changed_receivers(dag).items() if answered else ():
+        name = history.name(task)
+        return [
+            f"{history.name(receiver)} has other arguments, but gets the old answer; to ask again, add --again {name}."
+        ]
     skipped = dict.fromkeys(unanswered)
     before_reruns = _before_reruns(dag) if answered else {}
     for task in reversed(answered):

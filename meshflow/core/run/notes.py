@@ -35,8 +35,8 @@ WORDINGS = {
     ),
     Topic.DIVERGED: Wording(
         "a restarted task has left its recorded path, so side effects may be repeated: ",
-        "get times, IDs and other changing values from a called task, seed samplers, sort sets, and use asyncio "
-        "instead of threads",
+        "get times, IDs and other changing values from a called task, seed samplers, sort sets, and use "
+        "asyncio.gather instead of threads or as_completed",
     ),
     Topic.REPLAYED_FILES: Wording(
         "a restarted task shares files with its finished calls, so its result may be wrong: ",
@@ -82,7 +82,7 @@ WORDINGS = {
     ),
     Topic.SKIPPED_CALL: Wording(
         "a retry has taken another path than the earlier attempt, which had called ",
-        "check that this has undone no call that was kept; to repeat all calls, clean up in `finally`",
+        "its effects remain, and may have undone a kept call; to repeat all calls, clean up in `finally`",
     ),
     Topic.FAILED_CLEANUP: Wording("a clean-up has failed: ", "check it, and finish it by hand"),
     Topic.EARLY_CLEANUP: Wording(
@@ -109,7 +109,7 @@ WORDINGS = {
         "if the approval was about these, check what has followed, and give the wait after= or about=",
     ),
     Topic.KEPT_AFTER_CHANGE: Wording(
-        "a retry has kept calls, although earlier ones were repeated, added, moved or left out: ",
+        "a retry has kept calls, although earlier ones were repeated, added, moved or removed: ",
         "if they depend on such side effects, results may be wrong, so start a new run",
     ),
     Topic.BLOCKED_CLEANUP: Wording("a deadlock has kept these tasks from cleaning up: ", "do their work by hand"),

@@ -83,16 +83,17 @@ class EarlierOrder:
         """Of all calls that were not made again, however they have ended."""
         return {call.name for call in self.calls if call.site not in self._keys}
 
-    def bypassed(self, code_names: Collection[str], is_kept: Callable[[str], bool]) -> list[str]:
-        """The names of the completed calls that the caller has left out on its way to new ones. They are
-        not merely deleted or edited: they are still among the `code_names`, or only an answer or a failure can
-        have changed the way."""
+    def bypassed(self, code_names: Collection[str], is_kept: Callable[[str], bool], *, has_returned: bool) -> list[str]:
+        """The names of the completed calls that the caller has left out on its way to new ones, or after a new answer
+        to its end. They are not merely deleted or edited: they are still among the `code_names`, or only an answer or a
+        failure can have changed the way."""
         results = [call for call in self.calls if call.has_ended and call.turn and call.wait is None]
         made = [call for call in results if call.site in self._keys]
         found = [self._keys[call.site] for call in made if not call.answer_turn]
         reviews = [self._keys[call.site] for call in made if call.answer_turn]
         has_lost_answer = any(call.turn and not call.has_ended for call in self.calls) or not all(map(is_kept, reviews))
-        if not self._new_names or not (has_lost_answer or any(map(is_kept, found))):
+        has_gone_on = bool(self._new_names) or (has_lost_answer and has_returned)
+        if not has_gone_on or not (has_lost_answer or any(map(is_kept, found))):
             return []
         has_left_failure = any(call.has_ended and not call.turn and call.site not in self._keys for call in self.calls)
         names = [call.name for call in results if call.site not in self._keys]

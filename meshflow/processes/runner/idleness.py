@@ -25,13 +25,6 @@ def is_single_threaded() -> bool:
     return not any(_other_threads())
 
 
-def is_sequential() -> bool:
-    """Whether nothing else in this task could make a call."""
-    asyncio = sys.modules.get("asyncio")
-    has_other_coroutines = asyncio is not None and asyncio._get_running_loop() and len(asyncio.all_tasks()) > 1
-    return not has_other_coroutines and is_single_threaded()
-
-
 def idle_s(timed_loops: Container[object] | None = None) -> float:
     """For how long this process will do nothing unless a call ends; 0: it is busy. The current thread is waiting.
     If `timed_loops` is given, any other event loop with a timer counts as busy."""

@@ -43,9 +43,9 @@ class KeptSequence:
             call.is_command |= is_none
             self._seen[key] = None
 
-    def notes(self, code_names: Collection[str]) -> list[Note]:
-        """For the end of the task. Its code has these names."""
-        pair = self._kept_after_new() or self._kept_in_other_order() or self._kept_without(code_names)
+    def notes(self) -> list[Note]:
+        """For the end of the task."""
+        pair = self._kept_after_new() or self._kept_in_other_order()
         names = self._replaced_commands()
         notes = [Note(Topic.REPEATED_CALLS, f"{name!r} (with other arguments)", name) for name in names]
         if pair is not None:
@@ -101,15 +101,11 @@ class KeptSequence:
                 return kept.name, before.name
         return None
 
-    def _kept_without(self, code_names: Collection[str]) -> tuple[str, str] | None:
-        """After a call of a task that the caller has left out, although its code still has it."""
+    def omitted_tasks(self, code_names: Collection[str]) -> list[str]:
+        """Those with completed calls that the caller has not called at all, although its code has these names."""
         made = {call.name for call in [*self._calls.values()]}
-        last = max(self._kept(), key=self._earlier_turn, default=None)
-        for earlier in self._ends.earlier.calls if last is not None else ():
-            is_left_out = earlier.name in code_names and earlier.name not in made and earlier.wait is None
-            if last is not None and is_left_out and 0 < earlier.turn < self._earlier_turn(last):
-                return last.name, earlier.name
-        return None
+        completed = [call.name for call in self._ends.earlier.calls if call.turn and call.has_ended and not call.wait]
+        return [name for name in completed if name in code_names and name not in made]
 
     def _replaced_commands(self) -> list[str]:
         """The names of the new commands in place of completed ones, whose effects remain."""

@@ -3,20 +3,20 @@
 Only plain values count, because other objects may differ without a change. So do absolute paths on other hosts.
 """
 
-import math
 import os
 import sys
+from collections.abc import Sequence
 from functools import lru_cache
 from inspect import CO_OPTIMIZED
-from itertools import chain
 from types import CodeType, FrameType
+from typing import Any, cast
 
 from meshflow.ids import short_digest
 from meshflow.interpreter.loaded_modules import is_installed
 from meshflow.processes.runner.call_roles import user_frames
 from meshflow.processes.runner.control_flow import ControlFlow
-from meshflow.processes.runner.elapsed_time import CLOCK_NAMES, LOGGERS
-from meshflow.processes.runner.idleness import is_sequential
+from meshflow.processes.runner.elapsed_time import LOGGERS
+from meshflow.processes.runner.idleness import is_single_threaded
 from meshflow.protocol.call_facts import Variables, differing_variables
 
 _MAX_VARIABLES = 16
@@ -24,21 +24,34 @@ _MAX_ITEMS = 256
 _MAX_DEPTH = 2
 _MAX_SIZE = 64 * 1024
 _DIGITS = 8
-_PLAIN_TYPES = (bool, int, float, str, bytes, list, tuple, dict)
+_SCALAR_TYPES = frozenset(
+    (
+        *("builtins.bool", "builtins.float", "decimal.Decimal", "fractions.Fraction", "uuid.UUID"),
+        *("datetime.date", "datetime.datetime", "datetime.timedelta", "numpy.float64", "numpy.float32", "numpy.int64"),
+    )
+)
+"""By their names, so that no module is imported."""
 _NAME_LOADS = ("LOAD_GLOBAL", "LOAD_ATTR", "LOAD_METHOD")
 _SNAPSHOTS = frozenset(("locals", "vars"))
 
 
 def digests_of_variables() -> Variables:
     """By their names, for the call that this thread is making."""
-    depth = _MAX_DEPTH if is_sequential() else 0  # Others may fill containers at any time.
+    is_shared = is_in_event_loop() or not is_single_threaded()
     found: dict[str, str] = {}
     for frame in user_frames(sys._getframe()):
-        has_clock = not CLOCK_NAMES.isdisjoint(frame.f_code.co_names)  # `elapsed_time.py` judges its readings.
         for name, value in _values_used_later(frame):
-            if len(found) < _MAX_VARIABLES and _size(value, depth, has_clock=has_clock) <= _MAX_SIZE:
-                found.setdefault(name, short_digest(ascii(value).encode())[:_DIGITS])
+            if is_shared and type(value) in (list, dict):  # Others may fill it at any time.
+                continue
+            if len(found) < _MAX_VARIABLES and (text := _text(value, _MAX_DEPTH)) is not None:
+                found.setdefault(name, short_digest(text.encode(errors="surrogatepass"))[:_DIGITS])
     return tuple(found.items())
+
+
+def is_in_event_loop() -> bool:
+    """Whether this thread runs a coroutine."""
+    asyncio = sys.modules.get("asyncio")
+    return asyncio is not None and asyncio._get_running_loop() is not None
 
 
 def changed_variables(before: Variables) -> list[str]:
@@ -61,10 +74,11 @@ def _values_used_later(frame: FrameType) -> list[tuple[str, object]]:
 
 @lru_cache(maxsize=256)
 def _used_later(code: CodeType, offset: int) -> list[str]:
-    """The variables that the code may read after this instruction, except for logging."""
+    """The variables that the code may read in or after the statement of this instruction, except for logging."""
     flow = ControlFlow(code)
     names: dict[str, None] = {}
-    for index in flow.reachable(flow.index_at(offset), follows_exceptions=False):
+    start = flow.statement(flow.index_at(offset))[0]
+    for index in flow.reachable(flow.index_at(start.offset), follows_exceptions=False):
         step = flow.steps[index]
         if not step.opname.startswith(("LOAD_FAST", "LOAD_DEREF", "LOAD_CLOSURE")):
             continue
@@ -73,23 +87,41 @@ def _used_later(code: CodeType, offset: int) -> list[str]:
     return [*names]
 
 
-def _size(value: object, depth: int, *, has_clock: bool) -> float:
-    """Roughly the number of characters; infinite if the value is not plain, or may be a reading of a clock."""
-    match value:
-        case _ if value is not None and type(value) not in _PLAIN_TYPES:
-            return math.inf
-        case str() if os.path.isabs(value):
-            return math.inf
-        case str() | bytes():
-            return len(value)
-        case int() if abs(value) > sys.maxsize:
-            return math.inf
-        case float() if has_clock:
-            return math.inf
-        case list() | tuple() | dict():
-            if not depth or len(value) > _MAX_ITEMS:
-                return math.inf
-            items = chain(value, value.values()) if isinstance(value, dict) else value
-            return sum(1 + _size(each, depth - 1, has_clock=has_clock) for each in items)
-        case _:
-            return _DIGITS
+def _text(value: object, depth: int) -> str | None:
+    """None: the value is not plain, or too large."""
+    if type(value) is str:
+        return value if len(value) <= _MAX_SIZE and not os.path.isabs(value) else None
+    if type(value) is bytes:
+        return value.hex() if len(value) <= _MAX_SIZE else None
+    if type(value) is int:
+        return hex(value)
+    if value is None or _name_of_type(value) in _SCALAR_TYPES:
+        return str(value)
+    items = _items(value) if depth else None
+    if items is None or len(items) > _MAX_ITEMS:
+        return None
+    texts: list[str] = []
+    size = 0
+    for item in items:
+        text = _text(item, depth - 1)
+        if text is None or size + len(text) > _MAX_SIZE:
+            return None
+        texts.append(text)
+        size += len(text)
+    return repr(texts)
+
+
+def _items(value: Any) -> Sequence[object] | None:
+    """Those of a container or a record."""
+    kind = type(value)
+    if kind is list or issubclass(kind, tuple) or _name_of_type(value) == "sqlite3.Row":
+        return cast(Sequence[object], value)
+    if kind is dict:
+        return [*value, *value.values()] if len(value) <= _MAX_ITEMS else None
+    if hasattr(kind, "__dataclass_fields__"):
+        return [getattr(value, name, None) for name in kind.__dataclass_fields__]
+    return None
+
+
+def _name_of_type(value: object) -> str:
+    return f"{type(value).__module__}.{type(value).__name__}"

@@ -275,7 +275,8 @@ def _passed_in_task(error: BaseException) -> list[Position]:
 
 
 def _is_own(position: Position) -> bool:
-    return not is_installed(position.code.co_filename)
+    file = position.code.co_filename
+    return not (is_installed(file) or file.startswith("<frozen "))
 
 
 def _is_raise(position: Position) -> bool:

@@ -172,7 +172,7 @@ class Replay:
             return False
         skipped = next(iter(self._missing.values()), call)
         return self._has_repeated or (
-            skipped.made_turn < call.made_turn and skipped.name != call.name and idleness.is_sequential()
+            skipped.made_turn < call.made_turn and skipped.name != call.name and _is_sequential()
         )
 
     def _repeat(self, call: PastCall, topic: Topic | None, why: str) -> bool:
@@ -240,7 +240,7 @@ class Replay:
 
     def _check_order(self, call: PastCall, ends: Mapping[str, CallEnd]) -> None:
         """Equal calls are told apart by their order alone, like the readings of a detector after each move."""
-        if call.made_turn < self._turns.get(call.attempt, 0) and not call.is_optional and idleness.is_sequential():
+        if call.made_turn < self._turns.get(call.attempt, 0) and not call.is_optional and _is_sequential():
             self._tell(Topic.DIVERGED, "/order", f"has called {_signature(call)} in another order than before")
         if not call.is_optional:
             self._turns[call.attempt] = call.made_turn
@@ -289,7 +289,7 @@ class Replay:
             self._latest_turn = math.inf
         if self._missing and not is_expected and name not in self._substitutes:
             self._substitutes[name] = facts
-            if idleness.is_sequential():  # Otherwise the missing calls may still come.
+            if _is_sequential():  # Otherwise the missing calls may still come.
                 self._report_extra(name)
                 self._report_missing(is_final=False)
 
@@ -386,3 +386,9 @@ def _difference(past: PastCall, now: CallFacts) -> str:
 def _running_loop() -> object:
     asyncio = sys.modules.get("asyncio")
     return None if asyncio is None else asyncio._get_running_loop()
+
+
+def _is_sequential() -> bool:
+    """Whether nothing else in this task could make a call."""
+    has_other_coroutines = _running_loop() is not None and len(sys.modules["asyncio"].all_tasks()) > 1
+    return not has_other_coroutines and idleness.is_single_threaded()

@@ -16,7 +16,6 @@ class RetryWarnings:
         self._describer = describer
         self.sequence = KeptSequence(ends)
         self._has_new = False
-        self._has_call_beside_wait = False
         self._last_answer = ""
         """The key of the latest call that is a wait, or had one below it."""
         self._new_after_answer: dict[tuple[str, str], None] = {}
@@ -24,10 +23,9 @@ class RetryWarnings:
         self._known: dict[str, Checkpoint] = {}
         """The keys of the calls that had cleaned up before the retry, with their places."""
 
-    def add(self, key: str, name: str, site: str, *, may_undo: bool, is_beside_wait: bool) -> None:
-        """The current thread makes a call that is no wait. `is_beside_wait`: it has not seen the answer to one."""
+    def add(self, key: str, name: str, site: str, *, may_undo: bool) -> None:
+        """The current thread makes a call that is no wait."""
         self.sequence.note_made(key, name, site)
-        self._has_call_beside_wait |= is_beside_wait
         earlier = self._ends.earlier.call_at(site)
         if earlier is not None and earlier.answer_turn:
             self._last_answer = key
@@ -42,27 +40,25 @@ class RetryWarnings:
         """The current thread calls `wait_for`."""
         self._last_answer = key
 
-    def skipped_calls(self) -> list[Note]:
+    def skipped_calls(self, *, has_returned: bool) -> list[Note]:
         """A new clean-up may undo calls that the task has not made again, as a refund does with a shipped order. And a
         call that is left out may have undone a kept one, without looking like a clean-up."""
         earlier = self._ends.earlier
         names = earlier.left_behind() if self._has_new else []
         if earlier.calls and not names:
-            names = earlier.bypassed(self._code_names(), self._is_kept)
+            names = earlier.bypassed(self._code_names(), self._is_kept, has_returned=has_returned)
+        if earlier.calls and has_returned and not names:
+            names = self.sequence.omitted_tasks(self._code_names())
         return [Note(Topic.SKIPPED_CALL, repr(name), name) for name in names[:1]]
-
-    def changed_sequence(self) -> list[Note]:
-        """See `KeptSequence`."""
-        return self.sequence.notes(self._code_names()) if self._ends.earlier.calls else []
 
     def _code_names(self) -> set[str]:
         return {name for own in self._describer.own_code for code in byte_code.nested(own) for name in code.co_names}
 
     def kept_approvals(self) -> list[Note]:
-        """A wait may have got its answer before the task has made the call that the person had judged. Or it
-        has released a call with other arguments than before."""
+        """A repeated call with an equal result may have replaced a file that the person had edited. A wait may have got
+        its answer before the task has made the judged call, or have released a call with other arguments."""
         earlier = self._ends.earlier
-        names = earlier.renewed_before_answer(self._is_kept) if self._has_call_beside_wait else []
+        names = earlier.renewed_before_answer(self._is_kept)
         left_out = earlier.names_left_out()
         names += [name for name, answer in [*self._new_after_answer] if name in left_out and self._is_kept(answer)]
         return [Note(Topic.KEPT_APPROVAL, repr(name), name) for name in names[:1]]

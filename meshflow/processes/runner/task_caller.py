@@ -37,7 +37,7 @@ from meshflow.processes.runner.caller_termination import is_in_call_code
 from meshflow.processes.runner.elapsed_time import condition_on_elapsed_time, use_of_elapsed_time
 from meshflow.processes.runner.ended_calls import EndedCalls
 from meshflow.processes.runner.guarded_calls import GuardedCalls
-from meshflow.processes.runner.local_variables import digests_of_variables
+from meshflow.processes.runner.local_variables import digests_of_variables, is_in_event_loop
 from meshflow.processes.runner.owner_channel import CallClient, CallsRefused, OwnerChannel, RunStopping
 from meshflow.processes.runner.retry_warnings import RetryWarnings
 from meshflow.protocol.outcomes import Cause, Note, Outcome, Topic
@@ -276,7 +276,7 @@ class TaskCaller:
         facts = self._describer.facts(call, role, self._now())
         if role.has_handlers and self._with_effects and not call.is_wait and (blocks := self._checkpoint.blocks):
             facts = replace(facts, own_cleanup=self._own_cleanups.place_in_blocks(blocks))
-        if call.is_wait or not self._with_effects:
+        if call.is_wait or not self._with_effects or is_in_event_loop():
             facts = replace(facts, variables=digests_of_variables())
         facts = self._ends.earlier.complete(facts, call.dag.result_task, identity.site)
         return self._requests.request(call, identity, fingerprints, facts)
@@ -299,13 +299,10 @@ class TaskCaller:
                 name = self._start_checked(call, replace(pack(), key=key), data, is_repeated=key != identity.key)
             else:
                 name = end.name
-            is_beside_wait = bool(self._unseen_answers)
             self._track(key, call)
             if not call.is_wait:
                 self._has_undone |= role.may_undo
-                self._retry_warnings.add(
-                    key, call.dag.result_task, identity.site, may_undo=role.may_undo, is_beside_wait=is_beside_wait
-                )
+                self._retry_warnings.add(key, call.dag.result_task, identity.site, may_undo=role.may_undo)
             if role.has_handlers and not role.is_cleanup:
                 self._guarded.add(key, call.dag.result_task)
         if role.has_handlers and not role.is_cleanup and is_last_call_of(self._task_code):
@@ -583,7 +580,7 @@ class TaskCaller:
         self.await_cleanups(has_completed=ended.state is State.COMPLETED)
         if self._replay is not None and self._owner.refusal is None:
             self._replay.finish(has_returned=ended.state is State.COMPLETED)
-        self._warn_of_retry()
+        self._warn_of_retry(has_returned=ended.state is State.COMPLETED)
         if ended.state is State.COMPLETED:
             self._warn_of_leftovers()
             ended = self._with_kept_calls(ended)
@@ -613,13 +610,13 @@ class TaskCaller:
         summary = f"its retry has not repeated {next(iter(names))!r}{more}"
         return replace(ended, outcome=ended.outcome.with_summary(summary))
 
-    def _warn_of_retry(self) -> None:
+    def _warn_of_retry(self, *, has_returned: bool) -> None:
         with _unobserved():
             notes = self._retry_warnings.repeated_setups()
             if self._owner.refusal is None and not self._owner.is_told_to_end:
-                notes += self._retry_warnings.skipped_calls()
+                notes += self._retry_warnings.skipped_calls(has_returned=has_returned)
                 notes += self._retry_warnings.kept_approvals()
-                notes += self._retry_warnings.changed_sequence()
+                notes += self._retry_warnings.sequence.notes()
         for note in notes:
             self._owner.warn(note)
 
