@@ -48,7 +48,7 @@ class CallFacts(Struct, tag=240):
     has_other_reads: bool = False
     """Whether that differs from the one in `EarlierCall`; or for a wait without `about`, one of the `variables`."""
     variables: Variables = ()
-    """For a wait, the first call, or a call of a coroutine: the plain local variables that the caller uses later."""
+    """For a wait, the first call, or a concurrent one: the plain local variables that the caller uses later."""
 
 
 class PastCall(Struct, tag=241):

@@ -64,7 +64,7 @@ class EarlierCall(Struct, tag=211):
     is_added: bool = False
     """Whether a retry has added it to the earlier calls of its caller, and it has never completed."""
     variables: Variables = ()
-    """From the same `CallFacts` as `read_digest`."""
+    """Those of its latest `CallFacts`; for a wait, of those with the answer."""
 
     def without_answer(self) -> "EarlierCall":
         """The call, for which a person is asked again if it is a wait."""

@@ -130,16 +130,18 @@ class Order:
     number: int
 
 async def one(folder, order):
-    return order, await {call}
+    return await {call}
+
+def orders(folder):
+    is_again = Path(folder, "started").exists()
+    Path(folder, "started").mkdir(exist_ok=True)
+    return [*map(Order, sorted(range(3), reverse=is_again and {is_swapped}))]
 
 @task
 async def root(folder, x):
-    is_again = Path(folder, "started").exists()
-    Path(folder, "started").mkdir(exist_ok=True)
-    await act(folder, "begin")
-    numbers = sorted(range(3), reverse=is_again and {is_swapped})
-    await asyncio.gather(*[one(folder, Order(number)) for number in numbers])
-    await wait_for("ok")
+    await asyncio.gather(*[one(folder, order) for order in orders(folder)])
+    await wait_for("ok", about="all")
+    return 1
 """
 
 
@@ -151,3 +153,11 @@ def test_a_restart_reports_coroutines_that_have_swapped_equal_calls(story, call,
     assert story.finish(ok=True) is State.COMPLETED
     assert ("another value in its variable 'order'" in story.warnings) == is_swapped
     assert bool(story.warnings) == is_swapped
+
+
+@pytest.mark.parametrize("is_swapped", [True, False])
+def test_a_retry_reports_coroutines_that_have_swapped_equal_calls(story, is_swapped):
+    story.start(SWAPPED.format(call="act(folder, 'expose')", is_swapped=is_swapped))
+    assert story.finish(ok=True) is State.COMPLETED
+    assert (story.retry("return 1", "return 2"), story.effects) == (State.COMPLETED, "expose expose expose")
+    assert ("moved or removed: 'act' after 'act'" in story.warnings) == is_swapped

@@ -166,6 +166,8 @@ class CallArchive:
         may_undo = entry.is_cleanup if entry.facts is None else entry.facts.may_undo
         is_added = entry.facts is not None and entry.facts.is_added
         calls[entry.site] = replace(calls[entry.site], may_undo=may_undo, is_added=is_added)
+        if logged.variables and not is_wait:
+            calls[entry.site] = replace(calls[entry.site], variables=logged.variables)
         if may_undo:
             self.cleaning_blocks.pop(caller, None)
         self._latest.setdefault(entry.caller, {})[entry.key] = replace(entry, spec=b"", payloads={}), tasks

@@ -9,6 +9,8 @@ from dataclasses import dataclass
 
 from meshflow.processes.runner.call_roles import Checkpoint, is_call_discarded
 from meshflow.processes.runner.ended_calls import EndedCalls
+from meshflow.processes.runner.local_variables import digests_of_variables, is_concurrent
+from meshflow.protocol.call_facts import Variables, differing_variables
 from meshflow.protocol.outcomes import Note, Topic
 
 
@@ -21,6 +23,8 @@ class _Call:
     is_command: bool
     seen_count: int
     """The number of calls whose ends the task had seen when it made this one."""
+    variables: Variables
+    """Empty unless the call was concurrent."""
 
 
 class KeptSequence:
@@ -35,7 +39,8 @@ class KeptSequence:
         """The current thread makes this call."""
         if self._ends.earlier.calls:
             place = tuple(Checkpoint.here().stack)
-            self._calls[key] = _Call(name, site, place, is_call_discarded(), len(self._seen))
+            variables = digests_of_variables() if is_concurrent() else ()
+            self._calls[key] = _Call(name, site, place, is_call_discarded(), len(self._seen), variables)
 
     def note_seen(self, key: str, *, is_none: bool = False) -> None:
         """The task has seen that this call has ended. `is_none`: with the result None."""
@@ -45,7 +50,7 @@ class KeptSequence:
 
     def notes(self) -> list[Note]:
         """For the end of the task."""
-        pair = self._kept_after_new() or self._kept_in_other_order()
+        pair = self._kept_after_new() or self._kept_in_other_order() or self._swapped()
         names = self._replaced_commands()
         notes = [Note(Topic.REPEATED_CALLS, f"{name!r} (with other arguments)", name) for name in names]
         if pair is not None:
@@ -99,6 +104,17 @@ class KeptSequence:
                 continue
             if 0 < self._earlier_turn(kept) < self._earlier_turn(before):
                 return kept.name, before.name
+        return None
+
+    def _swapped(self) -> tuple[str, str] | None:
+        """For a coroutine or thread that had once made another one of several equal calls."""
+        earlier = self._ends.earlier
+        known = {(call.name, call.variables) for call in earlier.calls if call.variables}
+        for kept in self._kept():
+            before = earlier.call_at(kept.site)
+            is_other = before is not None and bool(differing_variables(before.variables, kept.variables))
+            if is_other and (kept.name, kept.variables) in known:
+                return kept.name, kept.name
         return None
 
     def omitted_tasks(self, code_names: Collection[str]) -> list[str]:

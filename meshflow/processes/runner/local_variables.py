@@ -37,10 +37,10 @@ _SNAPSHOTS = frozenset(("locals", "vars"))
 
 def digests_of_variables() -> Variables:
     """By their names, for the call that this thread is making."""
-    is_shared = is_in_event_loop() or not is_single_threaded()
+    is_shared = is_concurrent()
     found: dict[str, str] = {}
     for frame in user_frames(sys._getframe()):
-        for name, value in _values_used_later(frame):
+        for name, value in _values_of(frame, with_arguments=is_shared):
             if is_shared and type(value) in (list, dict):  # Others may fill it at any time.
                 continue
             if len(found) < _MAX_VARIABLES and (text := _text(value, _MAX_DEPTH)) is not None:
@@ -48,10 +48,10 @@ def digests_of_variables() -> Variables:
     return tuple(found.items())
 
 
-def is_in_event_loop() -> bool:
-    """Whether this thread runs a coroutine."""
+def is_concurrent() -> bool:
+    """Whether coroutines or threads may decide the order of the calls."""
     asyncio = sys.modules.get("asyncio")
-    return asyncio is not None and asyncio._get_running_loop() is not None
+    return (asyncio is not None and asyncio._get_running_loop() is not None) or not is_single_threaded()
 
 
 def changed_variables(before: Variables) -> list[str]:
@@ -59,13 +59,16 @@ def changed_variables(before: Variables) -> list[str]:
     return differing_variables(before, digests_of_variables()) if before else []
 
 
-def _values_used_later(frame: FrameType) -> list[tuple[str, object]]:
-    """Before Python 3.13, `f_locals` is the dict of `locals()`, which would keep deleted values alive."""
+def _values_of(frame: FrameType, *, with_arguments: bool) -> list[tuple[str, object]]:
+    """Its arguments tell one coroutine from another. Before Python 3.13, `f_locals` is the dict of `locals()`, which
+    would keep deleted values alive."""
     code = frame.f_code
     if is_installed(code.co_filename) or not code.co_flags & CO_OPTIMIZED or not _SNAPSHOTS.isdisjoint(code.co_names):
         return []
     values = frame.f_locals
-    found = [(name, values[name]) for name in _used_later(code, frame.f_lasti) if name in values]
+    arguments = code.co_varnames[: code.co_argcount] if with_arguments else ()
+    names = dict.fromkeys([*arguments, *_used_later(code, frame.f_lasti)])
+    found = [(name, values[name]) for name in names if name in values]
     if type(values) is dict:
         for name in (*code.co_varnames, *code.co_cellvars, *code.co_freevars):  # `exec` may have added others.
             values.pop(name, None)

@@ -37,7 +37,7 @@ from meshflow.processes.runner.caller_termination import is_in_call_code
 from meshflow.processes.runner.elapsed_time import condition_on_elapsed_time, use_of_elapsed_time
 from meshflow.processes.runner.ended_calls import EndedCalls
 from meshflow.processes.runner.guarded_calls import GuardedCalls
-from meshflow.processes.runner.local_variables import digests_of_variables, is_in_event_loop
+from meshflow.processes.runner.local_variables import digests_of_variables, is_concurrent
 from meshflow.processes.runner.owner_channel import CallClient, CallsRefused, OwnerChannel, RunStopping
 from meshflow.processes.runner.retry_warnings import RetryWarnings
 from meshflow.protocol.outcomes import Cause, Note, Outcome, Topic
@@ -276,7 +276,7 @@ class TaskCaller:
         facts = self._describer.facts(call, role, self._now())
         if role.has_handlers and self._with_effects and not call.is_wait and (blocks := self._checkpoint.blocks):
             facts = replace(facts, own_cleanup=self._own_cleanups.place_in_blocks(blocks))
-        if call.is_wait or not self._with_effects or is_in_event_loop():
+        if call.is_wait or not self._with_effects or is_concurrent():
             facts = replace(facts, variables=digests_of_variables())
         facts = self._ends.earlier.complete(facts, call.dag.result_task, identity.site)
         return self._requests.request(call, identity, fingerprints, facts)
