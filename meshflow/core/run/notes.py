@@ -35,8 +35,8 @@ WORDINGS = {
     ),
     Topic.DIVERGED: Wording(
         "a restarted task has left its recorded path, so side effects may be repeated: ",
-        "get times, IDs and other changing values from a called task, seed samplers, sort sets, and use "
-        "asyncio.gather instead of threads or as_completed",
+        "get times, IDs and other changing values from a called task, seed samplers, sort sets, and move the "
+        "work of each thread or coroutine into a task",
     ),
     Topic.REPLAYED_FILES: Wording(
         "a restarted task shares files with its finished calls, so its result may be wrong: ",
