@@ -11,6 +11,10 @@ from meshflow.protocol.records import State
 PAYMENT = """
 import dataclasses, datetime, decimal
 
+class Bill:
+    def __init__(self, total): self.total = total
+    def __str__(self): return 'bill'
+
 @task(retries=1)
 def root(folder, x):
     amount = {amount}
@@ -73,7 +77,8 @@ def test_after_a_failure_only_a_kept_answer_depends_on_the_old_file(story, appro
         ("dataclasses.make_dataclass('Bill', ['total'])(os.getpid())", APPROVAL, True),
         ("dataclasses.make_dataclass('Bill', ['total'], repr=False)(1)", f"{APPROVAL}; amount = amount.total", False),
         ("'same'", APPROVAL, False),
-        ("os.urandom(100_000)", f"{APPROVAL}; amount = len(amount)", False),
+        ("Bill(os.getpid())", APPROVAL, True),
+        ("Bill(1)", f"{APPROVAL}; amount = amount.total", False),
         ("1; label = os.getpid()", f"{APPROVAL}; print(label)", False),
         ("1; unused = os.getpid()", APPROVAL, False),
         ("1; start = time.time()", f"{APPROVAL}; print(time.time() - start)", False),
@@ -161,3 +166,23 @@ def test_a_retry_reports_coroutines_that_have_swapped_equal_calls(story, is_swap
     assert story.finish(ok=True) is State.COMPLETED
     assert (story.retry("return 1", "return 2"), story.effects) == (State.COMPLETED, "expose expose expose")
     assert ("moved or removed: 'act' after 'act'" in story.warnings) == is_swapped
+
+
+@pytest.mark.parametrize(
+    ("amount", "is_reported"),
+    [
+        ("sqlite3.connect(':memory:').execute('select 7')", True),
+        ("sqlite3.connect(':memory:').cursor(); amount = [amount]", True),
+        ("sqlite3.connect(':memory:').execute('select 7').fetchone()", False),
+        ("1; noise = os.urandom(100_000); amount = Bill(noise)", True),
+        ("1; unused = sqlite3.connect(':memory:')", False),
+        ("Path(folder).parent", False),
+        ("{act(folder, 'load').result()}", False),
+    ],
+)
+def test_a_restart_reports_an_object_from_outside_that_it_cannot_compare(story, amount, is_reported):
+    story.start("import sqlite3" + PAYMENT.format(amount=amount, approval=APPROVAL, failure=""))
+    story.restart_at("ok")
+    assert story.finish(ok=True) is State.COMPLETED
+    assert ("has made its variable 'amount' anew" in story.warnings) == is_reported
+    assert bool(story.warnings) == is_reported

@@ -14,6 +14,7 @@ _COMMANDS = frozenset(
         *("run", "system", "call", "check_call", "check_output", "Popen"),
         *("create_subprocess_exec", "create_subprocess_shell", "open_connection", "to_thread"),
         *("post", "put", "patch", "delete", "request", "urlopen", "send", "sendall", "write", "query", "execute"),
+        *("read_sql", "read_sql_query", "read_sql_table"),
         *("close", "disconnect", "release", "unlock", "stop", "shutdown"),
     )
 )
@@ -44,7 +45,7 @@ _PURE_METHODS = frozenset(
 
 
 def is_command(name: Sequence[str]) -> bool:
-    """Whether such a function usually has side effects, although it returns a value."""
+    """Whether such a function usually acts on another system, although it returns a value."""
     return name[-1] in _COMMANDS and [*name] != ["asyncio", "run"]
 
 

@@ -5,15 +5,17 @@ Only plain values count, because other objects may differ without a change. So d
 
 import os
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import lru_cache
 from inspect import CO_OPTIMIZED
+from pathlib import PurePath
 from types import CodeType, FrameType
 from typing import Any, cast
 
 from meshflow.ids import short_digest
+from meshflow.interpreter import user_code
 from meshflow.interpreter.loaded_modules import is_installed
-from meshflow.processes.runner.call_roles import user_frames
+from meshflow.processes.runner.call_roles import Position, user_frames
 from meshflow.processes.runner.control_flow import ControlFlow
 from meshflow.processes.runner.elapsed_time import LOGGERS
 from meshflow.processes.runner.idleness import is_single_threaded
@@ -57,6 +59,18 @@ def is_concurrent() -> bool:
 def changed_variables(before: Variables) -> list[str]:
     """The names of those that had these other digests when the task first made this call."""
     return differing_variables(before, digests_of_variables()) if before else []
+
+
+def incomparable_variables() -> Iterator[tuple[str, Position]]:
+    """The variables for which this thread's call has no digests, each with the place of the call in its function."""
+    for frame in user_frames(sys._getframe()):
+        for name, value in _values_of(frame, with_arguments=False):
+            if not (callable(value) or _is_path(value)) and _text(value, _MAX_DEPTH) is None:
+                yield name, Position(frame.f_code, frame.f_lasti)
+
+
+def _is_path(value: object) -> bool:
+    return isinstance(value, PurePath) or (isinstance(value, str) and os.path.isabs(value))
 
 
 def _values_of(frame: FrameType, *, with_arguments: bool) -> list[tuple[str, object]]:
@@ -123,6 +137,8 @@ def _items(value: Any) -> Sequence[object] | None:
         return [*value, *value.values()] if len(value) <= _MAX_ITEMS else None
     if hasattr(kind, "__dataclass_fields__"):
         return [getattr(value, name, None) for name in kind.__dataclass_fields__]
+    if kind.__dictoffset__ and not isinstance(value, type) and user_code.may_define(kind):
+        return [*vars(value).values()]
     return None
 
 

@@ -16,6 +16,7 @@ from meshflow.interpreter.loaded_modules import is_installed
 from meshflow.processes.runner.call_roles import Block, Checkpoint, Position
 from meshflow.processes.runner.control_flow import ControlFlow
 from meshflow.processes.runner.elapsed_time import line_of, place_in
+from meshflow.processes.runner.outside_values import outside_variables
 from meshflow.processes.runner.side_effects import ATTRIBUTES, PASSIVE, SideEffects, names_in, releases_own_file
 from meshflow.tasks.callees import functions_in, names_of_callees
 
@@ -67,6 +68,10 @@ class OwnCleanups:
     def place_in_blocks(self, blocks: Iterable[Block]) -> str:
         """The same for the ends of these blocks."""
         return next(filter(None, map(self._place_in_block, blocks)), "")
+
+    def is_from_outside(self, variable: str, position: Position) -> bool:
+        """See `outside_variables`."""
+        return variable in outside_variables(position.code, position.offset, self._effects)
 
     def place_of_setup(self, cleanup: Checkpoint) -> str:
         """That of a side effect on the way to this clean-up call; empty: there is none."""

@@ -229,6 +229,10 @@ class Replay:
         for name in changed_variables(call.facts.variables)[:1] if not paths else ():
             self._tell(Topic.DIVERGED, "/state", f"has another value in its variable {name!r} than before")
 
+    def report_incomparable(self, variable: str) -> None:
+        """The caller has this variable from outside, and uses it after a wait."""
+        self._tell(Topic.DIVERGED, "/state", f"has made its variable {variable!r} anew, perhaps with another value")
+
     def _check_edits(self, call: PastCall) -> None:
         if call.attempt > self._latest_attempt:
             self._latest_attempt = call.attempt

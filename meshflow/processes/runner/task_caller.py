@@ -37,7 +37,7 @@ from meshflow.processes.runner.caller_termination import is_in_call_code
 from meshflow.processes.runner.elapsed_time import condition_on_elapsed_time, use_of_elapsed_time
 from meshflow.processes.runner.ended_calls import EndedCalls
 from meshflow.processes.runner.guarded_calls import GuardedCalls
-from meshflow.processes.runner.local_variables import digests_of_variables, is_concurrent
+from meshflow.processes.runner.local_variables import digests_of_variables, incomparable_variables, is_concurrent
 from meshflow.processes.runner.owner_channel import CallClient, CallsRefused, OwnerChannel, RunStopping
 from meshflow.processes.runner.retry_warnings import RetryWarnings
 from meshflow.protocol.outcomes import Cause, Note, Outcome, Topic
@@ -295,6 +295,7 @@ class TaskCaller:
             if self._replay is not None and key in self._replay.calls:
                 self._note_found(self._replay, key, is_sleep=call.is_sleep)
                 self._check_left_blocks(role)
+                self._check_outside_values(self._replay, key)
             if end is None:
                 name = self._start_checked(call, replace(pack(), key=key), data, is_repeated=key != identity.key)
             else:
@@ -317,6 +318,13 @@ class TaskCaller:
         if not replay.is_behind and not self._has_caught_up:
             self._has_caught_up = True
             self._owner.ask(CallEnds, ReadEnds(self._ends.count, has_caught_up=True))
+
+    def _check_outside_values(self, replay: "Replay", key: str) -> None:
+        """What a person has approved may have changed in a database, and no digest would tell."""
+        call = replay.calls[key]
+        for name, position in incomparable_variables() if call.takes_value or call.has_wait_below else ():
+            if self._own_cleanups.is_from_outside(name, position):
+                replay.report_incomparable(name)
 
     def _check_left_blocks(self, role: Role) -> None:
         """A clean-up that is repeated between two recorded calls runs after the calls that once followed it."""
