@@ -18,8 +18,11 @@ MAKEFLAGS += --no-print-directory
 # Where Python is told to keep no bytecode, each of the many processes that tests start would compile the package again.
 export PYTHONDONTWRITEBYTECODE :=
 
+# The newest version is taken. Of 3.11, the system's comes first: distributions optimize their builds, and pyenv does not.
+PYTHONS := $(or $(PYTHON),python3.14 python3.13 python3.12 /usr/bin/python3.11 python3.11 python3)
+
 # Commands are tried, not only looked for: a launcher of a version manager may stand in the path without that version.
-find_python = for each in $(or $(PYTHON),python3.14 python3.13 python3.12 python3.11 python3); do \
+find_python = for each in $(PYTHONS); do \
 	if $$each -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then echo $$each; break; fi; \
 	done
 
@@ -128,7 +131,7 @@ $(VENV)/bin/python:
 	@python=$$($(find_python)); \
 	if [ -z "$$python" ]; then \
 		echo "no usable Python found: MeshFlow needs Python 3.11 or later with venv (on Debian: apt install python3-venv);" >&2; \
-		echo "tried: $(or $(PYTHON),python3.14 python3.13 python3.12 python3.11 python3); name yours with: make setup PYTHON=/path/to/python3" >&2; \
+		echo "tried: $(PYTHONS); name yours with: make setup PYTHON=/path/to/python3" >&2; \
 		exit 1; \
 	fi; \
 	echo "making $(VENV) with $$($$python --version); then what is needed is fetched, which takes a minute"; \
