@@ -113,7 +113,9 @@ def safe(folder):
         ("try: expose(folder, after=act(folder, 'open'))\n    finally: act(folder, 'close')", True),
         ("try: expose(folder, act(folder, 'open'))\n    finally: act(folder, 'close')", True),
         ("safe(folder, after=act(folder, 'open'))", True),
-        ("expose(folder, after=act(folder, 'open'))", False),
+        ("expose(folder, after=act(folder, 'open'))", True),  # It may close the shutter without a call.
+        ("expose(folder, act(folder, 'open'))", False),
+        ("act(folder, 'expose', after=[act(folder, 'open'), expose(folder)])", False),
     ],
 )
 def test_the_plan_names_a_setup_in_a_workflow_that_is_kept_after_a_cleanup(story, monkeypatch, body, is_reported):
