@@ -183,6 +183,12 @@ class Outline:
         return [each.value for each in self.nodes() if isinstance(each, ast.Constant) and isinstance(each.value, str)]
 
     @cached_property
+    def option_calls(self) -> list[ast.Call]:
+        """Its calls such as `fit.options(queue="gpu")`."""
+        calls = (node for node in self.nodes(".options") if isinstance(node, ast.Call))
+        return [call for call in calls if isinstance(call.func, ast.Attribute) and call.func.attr == "options"]
+
+    @cached_property
     def set_variables(self) -> list[SetVariable]:
         """The variables of the environment that it sets by a constant name."""
         found = []

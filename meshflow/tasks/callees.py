@@ -143,12 +143,11 @@ def _is_own_use(instruction: dis.Instruction) -> bool:
 def _with_literal_options(function: FunctionType) -> Iterator[BaseTask]:
     """Examples for the options in `fit.options(queue="gpu")`."""
     lines = {line for code in byte_code.nested(function.__code__) for _, _, line in code.co_lines()}
-    for node in user_code.outline_of(function.__code__.co_filename).nodes(".options"):
-        match node:
-            case ast.Call(func=ast.Attribute(attr="options"), keywords=keywords) if node.lineno in lines:
-                values = {each.arg: _literal(each.value, function.__globals__) for each in keywords}
-                options: Any = {name: values[name] for name in ("queue", "environment") if values.get(name)}
-                yield BaseTask("options", **options)
+    for call in user_code.outline_of(function.__code__.co_filename).option_calls:
+        if call.lineno in lines:
+            values = {each.arg: _literal(each.value, function.__globals__) for each in call.keywords}
+            options: Any = {name: values[name] for name in ("queue", "environment") if values.get(name)}
+            yield BaseTask("options", **options)
 
 
 def _literal(node: ast.expr, variables: Mapping[str, object]) -> str:

@@ -6,6 +6,7 @@ serves them all, but scripts, which start their own. A test that cannot apply is
 `DO_NOT_APPLY`.
 """
 
+import gc
 import os
 import sys
 import unittest
@@ -186,6 +187,9 @@ def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
         for name in ("MESHFLOW_RUNTIME_DIR", "MESHFLOW_STATE_DIR"):
             patch.setenv(name, str(tmp_path_factory.mktemp("none")))
         shared[:] = [stack.enter_context(local_mesh(SLOTS))]
+        # CPython's tests collect garbage hundreds of times, and need not search what earlier tests have left.
+        gc.collect()
+        gc.freeze()
         yield
 
 

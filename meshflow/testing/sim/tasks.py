@@ -290,9 +290,11 @@ class Tasks:
         """The processes, with that of this job, have no more than the node. Those that send requests may have lent
         their cpus."""
         me, processes = self._core.membership.me, self._processes.values()
+        groups = Counter((each.job.needs, each.step > 0) for each in processes)  # Most have the same needs.
         used: Counter[str] = Counter()
-        for each in processes:
-            used.update({**each.job.needs.amounts, CPUS: 0 if each.step else each.job.needs.slots, DURATION: 0})
+        for (needs, has_sent), count in groups.items():
+            amounts = {**needs.amounts, CPUS: 0 if has_sent else needs.slots, DURATION: 0}
+            used.update({name: count * amount for name, amount in amounts.items()})
         over = lacking(used, {**total_of(me), CPUS: me.slots})
         require(not over, f"with {job.attempt}, node {me.name} is overbooked: {dict(used)}")
         devices = [device for each in processes for device in each.job.needs.devices]
