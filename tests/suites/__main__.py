@@ -6,13 +6,13 @@ import os
 import re
 import subprocess
 import sys
-import tarfile
 import threading
 import time
 import venv
 from dataclasses import dataclass
 from pathlib import Path
 
+from tests.archives import unpack
 from tests.suites.mesh import ThreeNodes
 
 CACHE = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache")) / "meshflow-suites"
@@ -106,8 +106,7 @@ def _environment(name: str, suite: Suite) -> Path:
             download = ("-m", "pip", "download", "-qq", "--no-deps", "--no-binary", ":all:", "-d", str(sources))
             subprocess.run([python, *download, suite.source], check=True)
             for archive in sources.glob("*.tar.gz"):
-                with tarfile.open(archive) as file:
-                    file.extractall(sources, filter="data")
+                unpack(archive, sources)
         (folder / "ready").touch()
     return python
 

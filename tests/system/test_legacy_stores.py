@@ -3,7 +3,6 @@
 import gzip
 import platform
 import sys
-import tarfile
 from pathlib import Path
 
 import pytest
@@ -11,6 +10,7 @@ import pytest
 from meshflow.machines.pools import read_pools
 from meshflow.protocol.records import State
 from meshflow.session.runs.handle import RunHandle
+from tests.archives import unpack
 from tests.system.conftest import MakeMesh
 from tests.system.real_mesh import RealMesh, finish, printed
 
@@ -31,8 +31,7 @@ def mesh_with(make_mesh: MakeMesh, store: str) -> RealMesh:
     place.parent.mkdir(mode=0o700)
     (sample,) = Path(__file__).parent.glob(f"store-{store}.*.gz")
     if sample.name.endswith(".tar.gz"):
-        with tarfile.open(sample) as archive:
-            archive.extractall(place.parent, filter="data")
+        unpack(sample, place.parent)
     else:
         place.write_bytes(gzip.decompress(sample.read_bytes()))
     mesh.start("a")

@@ -2,7 +2,6 @@
 
 import pickle
 import sys
-import tarfile
 import types
 import uuid
 from pathlib import Path
@@ -11,6 +10,7 @@ from typing import Any
 import pytest
 
 from meshflow.testing.lab.nodes import free_port
+from tests.archives import unpack
 from tests.patience import PATIENCE_S
 from tests.skips import STRESS
 from tests.suites.deaths import play
@@ -159,8 +159,7 @@ def test_keys_saved_by_older_version_are_readable(mesh: RealMesh) -> None:
     """The archive has what two nodes before 0.1.0 left, each with half of the keys, when they were killed."""
     state = mesh.folder / "state" / "default"
     state.mkdir(mode=0o700)
-    with tarfile.open(Path(__file__).with_name("keyspace-0cdfa20.tar.xz")) as archive:
-        archive.extractall(state, filter="data")
+    unpack(Path(__file__).with_name("keyspace-0cdfa20.tar.xz"), state)
     (port,) = started(mesh, "a")
     client = connected(port, socket_timeout=PATIENCE_S)
     assert client.mget([f"key{number}" for number in range(40)]) == [str(number) for number in range(40)]

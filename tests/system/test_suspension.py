@@ -2,6 +2,7 @@
 
 import os
 import signal
+import time
 from contextlib import suppress
 
 import pytest
@@ -14,6 +15,9 @@ from tests.system.real_mesh import eventually, finish, printed, running, words
 pytestmark = pytest.mark.system
 
 BUSY = ("before_loop", "beside_thread", "beside_program")
+
+TIMEOUT_S = 20
+"""The imports of a caller count for its timeout, and take seconds on a busy machine."""
 
 SHOP = """
 import asyncio, subprocess, threading, time
@@ -68,7 +72,8 @@ def main(style, suspend=True):
 
 
 def await_question(run):
-    eventually(lambda: any(task.wait for task in run.view().tasks), "the question")
+    eventually(lambda: run.reason or any(task.wait for task in run.view().tasks), "the question")
+    assert not run.reason
 
 
 def approve(mesh, run, style):
@@ -82,11 +87,14 @@ def approve(mesh, run, style):
 def test_only_idle_callers_suspend_and_a_default_timeout_excludes_waits(tmp_path, monkeypatch):
     with running(tmp_path, "a") as mesh:
         monkeypatch.chdir(mesh.work)
-        script = mesh.write("shop.py", SHOP.replace("TIMEOUT", "3"))
+        script = mesh.write("shop.py", SHOP.replace("TIMEOUT", str(TIMEOUT_S)))
         busy = {style: mesh.submit(script, {"style": style}) for style in BUSY}
         for run in busy.values():
             await_question(run)
         idle = {style: mesh.submit(script, {"style": style}) for style in ("plain", "in_pool", "in_loop")}
+        for run in idle.values():
+            await_question(run)
+        time.sleep(TIMEOUT_S)
         eventually(lambda: all(any(map(is_suspended, run.view().tasks)) for run in idle.values()), "the suspensions")
         assert "is suspended, and waits for its call 'approval'" in str(idle["plain"].explain("order"))
         for style, run in (busy | idle).items():
