@@ -187,7 +187,10 @@ def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
         for name in ("MESHFLOW_RUNTIME_DIR", "MESHFLOW_STATE_DIR"):
             patch.setenv(name, str(tmp_path_factory.mktemp("none")))
         shared[:] = [stack.enter_context(local_mesh(SLOTS))]
-        # CPython's tests collect garbage hundreds of times, and need not search what earlier tests have left.
+        if parts():
+            # In 3.11.2 this waits after each test for the object of an ended thread to go, and then only warns.
+            patch.setattr("test.support.threading_helper.threading_cleanup", lambda *_: None)
+        # CPython's tests often collect garbage, and need not search what earlier tests have left.
         gc.collect()
         gc.freeze()
         yield
