@@ -19,6 +19,10 @@ SLOW_COUNT = 1420
 _LONG_S = 60.0
 """Long tests are not recorded. This guess makes their files start early."""
 
+_FORKING_FOLDERS = ("restarts", "attempts")
+"""Their tests fork the worker for each attempt. They run first: other tests let a worker grow to a gigabyte, and then
+these take several times as long."""
+
 
 def read_durations() -> dict[str, float]:
     """The seconds of each slow test, by its id."""
@@ -55,7 +59,7 @@ class DurationsPlugin:
         for item in items:
             is_long = item.get_closest_marker("long") and not item.get_closest_marker("skip")
             by_file[item.path] += durations.get(item.nodeid, _LONG_S if is_long else 0.0)
-        items.sort(key=lambda item: (-by_file[item.path], item.path))
+        items.sort(key=lambda item: (item.path.parent.name not in _FORKING_FOLDERS, -by_file[item.path], item.path))
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         self._measured[report.nodeid] += report.duration
