@@ -13,7 +13,7 @@ import pytest
 DURATIONS = Path(__file__).with_name("durations.txt")
 MAIN_FEATURES = Path(__file__).with_name("main_features.txt")
 
-SLOW_COUNT = 1420
+SLOW_COUNT = 2400
 """So many tests count as slow. A limit in seconds would depend on the machine that has recorded them."""
 
 _LONG_S = 60.0
