@@ -72,7 +72,7 @@ class WorkingFolder:
 
     def __exit__(self, failure: object, *_: object) -> None:
         try:
-            if failure is None and self._layout is not None and spare.is_enabled and self._reset():
+            if failure is None and self._layout is not None and spare.is_wanted() and self._reset():
                 spare.offer(self)
             else:
                 self.remove()
@@ -120,13 +120,14 @@ class Spare:
     """The emptied folder of the last step of a task process."""
 
     def __init__(self) -> None:
-        self.is_enabled = False
-        """Whether `settle` is called after each task that leaves a `folder`."""
+        self.is_wanted: Callable[[], bool] = lambda: False
+        """Whether a folder may be emptied for the next task: no program can still write to it, and `settle` is called
+        after each task that leaves a `folder`."""
         self.folder: WorkingFolder | None = None
         self._is_free = False
 
     def offer(self, folder: WorkingFolder) -> None:
-        """A step has emptied its folder. Programs that it has started may still be in there."""
+        """A step has emptied its folder. Threads that it has started may still use it."""
         self.settle(keep=False)
         self.folder = folder
 

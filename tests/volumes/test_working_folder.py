@@ -1,11 +1,13 @@
 """The instances of a step use one working folder after another, and find nothing of each other in it."""
 
 import os
+import subprocess
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 
+from meshflow.processes.runner.runner import may_reuse_folder
 from meshflow.volumes.working_folder import Layout, WorkingFolder, spare
 
 LAYOUT = Layout("sort", frozenset({"raw/", "raw/deep/"}))
@@ -13,7 +15,7 @@ LAYOUT = Layout("sort", frozenset({"raw/", "raw/deep/"}))
 
 @pytest.fixture(autouse=True)
 def as_task_process(monkeypatch: pytest.MonkeyPatch, scratch: Path) -> Iterator[None]:
-    monkeypatch.setattr(spare, "is_enabled", True)
+    monkeypatch.setattr(spare, "is_wanted", lambda: True)
     yield
     spare.settle(keep=False)
     assert os.listdir(scratch) == []
@@ -73,6 +75,20 @@ def test_only_a_folder_that_was_declared_free_serves_again(is_settled: bool) -> 
     second, _ = instance()
     assert os.path.samestat(os.fstat(opened[0]), second.stat()) == is_settled
     os.close(opened[0])
+
+
+def test_a_program_that_outlives_its_instance_leaves_nothing_to_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It ends just after the instance, so it is gone when the process looks for programs before its next task."""
+    monkeypatch.setattr(spare, "is_wanted", may_reuse_folder)
+    programs = []
+
+    def start(top: Path) -> None:
+        programs.append(subprocess.Popen("read _; touch late", shell=True, cwd=top, stdin=subprocess.PIPE))
+
+    _, found = instance(start)
+    programs[0].communicate(b"\n")
+    spare.settle(keep=True)
+    assert instance()[1] == found
 
 
 def test_another_layout_gets_a_new_folder() -> None:

@@ -106,11 +106,18 @@ node_link: NodeLink | None = None
 """The connection to the node, in a process that runs tasks."""
 
 
+def may_reuse_folder() -> bool:
+    """Whether the working folder of a step may be emptied for the next one. A program that still runs could write to
+    it afterwards, and end unnoticed."""
+    return not process_tree.has_programs()
+
+
 def run_tasks(setup: ProcessSetup, runner: "TaskRunner", warm_up_packet: bytes, pages: HotPages | None = None) -> None:
     """Run tasks until the node closes the connection, with the `runner` of the fork server. If there is time, run its
     `warm_up_packet` first, and copy the `pages` that tasks will need."""
     global is_task_process, node_link
-    is_task_process = spare.is_enabled = True
+    is_task_process = True
+    spare.is_wanted = may_reuse_folder
     endpoints = setup.endpoints
     try:
         termination.install()
