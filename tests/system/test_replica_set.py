@@ -9,11 +9,15 @@ import pymongo
 import pytest
 
 from meshflow.protocol.records import State
+from tests.patience import PATIENCE_S
 from tests.skips import STRESS, needs_program
 from tests.store.mongod import run_command, running_mongod
 from tests.system.real_mesh import RealMesh, events, eventually, finish, printed
 
 pytestmark = [pytest.mark.system, needs_program("mongod")]
+
+ALL_WRITES_S = 2 * PATIENCE_S
+"""The runs make 480 writes, each of which waits for two servers. On a busy machine, these take minutes."""
 
 PUSHING = """
 from meshflow.models import Dag
@@ -61,7 +65,7 @@ def test_runs_complete_and_write_once_when_primary_is_killed(mesh: RealMesh, ser
 
         names = [f"t{number}" for number in range(6)]
         for run in runs:
-            assert finish(run) is State.COMPLETED, run.reason
+            assert finish(run, ALL_WRITES_S) is State.COMPLETED, run.reason
             assert run.store.get("pushed") == [f"{name}-{number}" for name in names for number in range(20)]
             assert printed(run) == names
             assert [event.name for event in events(run) if event.type == "task" and event.word == "succeeded"] == names
