@@ -17,11 +17,12 @@ from collections import deque
 from contextlib import suppress
 from itertools import count
 from multiprocessing.connection import wait
-from typing import NamedTuple
 
 import meshflow.attempts.lookup  # Otherwise each fork would import these.
 import meshflow.processes.runner.awaited_calls
+import meshflow.processes.runner.library_deadlines
 import meshflow.processes.runner.loop_clock
+import meshflow.processes.runner.own_cleanup
 import meshflow.processes.runner.replay
 import meshflow.processes.runner.suspending  # noqa: F401
 from meshflow.client.offline import OfflineMesh
@@ -44,7 +45,7 @@ from meshflow.protocol.suspension import START_TIMEOUT
 from meshflow.protocol.task_calls import AWAIT_CALLS, END_CALLS
 from meshflow.store.memory import MemoryStore
 from meshflow.version import BUILD
-from tests.attempts.inline_mesh import Ended, Signal, run_attempt
+from tests.attempts.inline_mesh import Ended, run_attempt
 from tests.core.builders import member
 
 PATIENCE_S = 60
@@ -53,11 +54,6 @@ GRACE_S = 1
 CLEANUP_S = 5
 """Until SIGKILL for a terminated task that goes on working, as `node.cleanup_s`."""
 NODE_STOPPED = Outcome(Cause.KILLED, "the node has stopped")
-
-
-class Request(NamedTuple):
-    number: int
-    content: object
 
 
 class Process:
@@ -92,7 +88,8 @@ class Process:
 
 
 class Link:
-    """The store and the owner, as the threads of a fork reach them."""
+    """The store and the owner, as the threads of a fork reach them. Requests are built-in containers: to pickle a class
+    of this suite counts as an import by the task, after which each fork would examine all modules of pytest."""
 
     def __init__(self, pipe):
         self._pipe = pipe
@@ -123,11 +120,11 @@ class Link:
         with self._lock:
             number = next(self._numbers)
             self._answers[number] = queue.SimpleQueue()
-            self._pipe.send(Request(number, content))
+            self._pipe.send((number, content))
         return self._answers[number].get()
 
     def signal(self, action, arguments):
-        answer = self.perform(Signal(action, arguments))
+        answer = self.perform({"action": action, "arguments": arguments})
         if answer.error:
             raise RequestFailed(answer.error)
         return answer.result
@@ -344,12 +341,12 @@ class MemoryMesh(OfflineMesh):
         except (EOFError, OSError):
             message = None
         match message:
-            case Request(number, Signal(action, arguments)):
-                self._signal(process, number, action, arguments)
-            case Request(number, requests):
-                process.send((number, self.perform(requests)))
             case Ended() | None:
                 self._finish(process, message)
+            case (number, {"action": action, "arguments": arguments}):
+                self._signal(process, number, action, arguments)
+            case (number, requests):
+                process.send((number, self.perform(requests)))
 
     def _signal(self, process, number, action, arguments):
         self.step_count += 1
