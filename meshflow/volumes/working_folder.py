@@ -121,13 +121,13 @@ class Spare:
 
     def __init__(self) -> None:
         self.is_wanted: Callable[[], bool] = lambda: False
-        """Whether a folder may be emptied for the next task: no program can still write to it, and `settle` is called
+        """Whether a folder may be emptied for the next task: nothing can still write to it, and `settle` is called
         after each task that leaves a `folder`."""
         self.folder: WorkingFolder | None = None
         self._is_free = False
 
     def offer(self, folder: WorkingFolder) -> None:
-        """A step has emptied its folder. Threads that it has started may still use it."""
+        """A step has emptied its folder."""
         self.settle(keep=False)
         self.folder = folder
 

@@ -2,7 +2,9 @@
 
 import os
 import subprocess
+import threading
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -77,16 +79,39 @@ def test_only_a_folder_that_was_declared_free_serves_again(is_settled: bool) -> 
     os.close(opened[0])
 
 
-def test_a_program_that_outlives_its_instance_leaves_nothing_to_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It ends just after the instance, so it is gone when the process looks for programs before its next task."""
+def late_program(top: Path) -> Callable[[], object]:
+    program = subprocess.Popen("read _; touch late", shell=True, cwd=top, stdin=subprocess.PIPE)
+    return lambda: program.communicate(b"\n")
+
+
+def late_thread(top: Path) -> Callable[[], object]:
+    may_write = threading.Event()
+
+    def write() -> None:
+        may_write.wait()
+        with suppress(FileNotFoundError):
+            (top / "late").touch()
+
+    def finish() -> None:
+        may_write.set()
+        thread.join()
+
+    thread = threading.Thread(target=write)
+    thread.start()
+    return finish
+
+
+@pytest.mark.parametrize(
+    ("start", "other_check"),
+    [(late_program, "processes.runner.runner.has_threads"), (late_thread, "system.process_tree.has_programs")],
+)
+def test_a_writer_that_outlives_its_instance_leaves_nothing_to_the_next(start, other_check, monkeypatch) -> None:
+    """It ends just after the instance, so it is gone when the process is checked before its next task."""
     monkeypatch.setattr(spare, "is_wanted", may_reuse_folder)
-    programs = []
-
-    def start(top: Path) -> None:
-        programs.append(subprocess.Popen("read _; touch late", shell=True, cwd=top, stdin=subprocess.PIPE))
-
-    _, found = instance(start)
-    programs[0].communicate(b"\n")
+    monkeypatch.setattr(f"meshflow.{other_check}", lambda: False)  # Other tests have left servers and threads.
+    writers = []
+    _, found = instance(lambda top: writers.append(start(top)))
+    writers[0]()
     spare.settle(keep=True)
     assert instance()[1] == found
 

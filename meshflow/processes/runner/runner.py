@@ -58,7 +58,7 @@ from meshflow.processes.runner.open_files import OpenFiles
 from meshflow.processes.runner.passing import ResultPassing
 from meshflow.processes.runner.reset import ProcessState
 from meshflow.processes.runner.start_folder import StartFolder
-from meshflow.processes.runner.taint import Taint
+from meshflow.processes.runner.taint import Taint, has_threads
 from meshflow.protocol.jobs import (
     BatchJob,
     ChainJob,
@@ -107,9 +107,9 @@ node_link: NodeLink | None = None
 
 
 def may_reuse_folder() -> bool:
-    """Whether the working folder of a step may be emptied for the next one. A program that still runs could write to
-    it afterwards, and end unnoticed."""
-    return not process_tree.has_programs()
+    """Whether the working folder of a step may be emptied for the next one. A program or thread that still runs could
+    write to it afterwards, and end unnoticed."""
+    return not process_tree.has_programs() and not has_threads()
 
 
 def run_tasks(setup: ProcessSetup, runner: "TaskRunner", warm_up_packet: bytes, pages: HotPages | None = None) -> None:

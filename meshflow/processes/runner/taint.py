@@ -162,7 +162,7 @@ class Taint:
             or sys.argv != self._arguments
             or coroutines.has_leftovers
             or not logging.root.handlers
-            or (_thread._count() > 0 and any(map(_is_of_task, threading.enumerate())))
+            or (_thread._count() > 0 and has_threads())
             or (bool(self._checks) and any(map(operator.call, self._checks)))
             or (bool(_calls) and self._have_calls_changed())
         )
@@ -193,6 +193,11 @@ def _set_by_calls() -> tuple[object, ...]:
 
 def _scheduling(process: int) -> tuple[object, ...]:
     return os.getpriority(os.PRIO_PROCESS, process), os.sched_getaffinity(process)
+
+
+def has_threads() -> bool:
+    """Whether a thread that a task has started still runs."""
+    return any(map(_is_of_task, threading.enumerate()))
 
 
 def _is_of_task(thread: threading.Thread) -> bool:
