@@ -1,5 +1,7 @@
 """A retry warns if it keeps a call whose result may depend on the side effects of changed calls."""
 
+from pathlib import Path
+
 import pytest
 
 from meshflow.protocol.records import State
@@ -124,3 +126,23 @@ def test_the_plan_names_a_setup_in_a_workflow_that_is_kept_after_a_cleanup(story
     assert story.finish() is State.FAILED
     assert ("if that has undone it, add --again act." in str(story.run.plan_retry())) == is_reported
     assert story.run.plan_retry(again=["act"]).notices == ()
+
+
+WITH_FILES = """
+@task(outputs={"out": "made.txt"})
+def make(out):
+    Path(out).write_text("made")
+
+@workflow
+def main(folder: str):
+    expose(folder, after=make())
+"""
+
+
+def test_the_plan_does_not_name_a_kept_parent_with_files(story, monkeypatch):
+    """The retry has checked its files."""
+    monkeypatch.setattr("meshflow.core.owner.jobs._MAX_CHAIN_BLOB_BYTES", -1)
+    story.start(GUARDED, footer=WITH_FILES)
+    assert story.finish() is State.FAILED
+    assert Path("made.txt").read_text() == "made"
+    assert story.run.plan_retry().notices == ()
