@@ -6,6 +6,7 @@ import pytest
 
 from meshflow.core.limits.instruments import Instruments
 from meshflow.core.worker.bookings import Capacity
+from meshflow.errors import NotRetryable
 from meshflow.protocol.records import State
 
 SESSION = """
@@ -67,7 +68,12 @@ def test_a_new_row_is_refused(story, session):
 def test_an_edit_without_a_new_call_repeats_nothing(story, session):
     before = complete(story, PLAIN, session)
     edited = story.retry("def root(folder, x):", "def root(folder, x):\n    'Edited.'; x = 2")
-    assert (edited, story.retry(PLAIN, f"{PLAIN} + 1"), story.effects) == (State.COMPLETED, State.COMPLETED, before)
+    assert (edited, story.effects) == (State.COMPLETED, before)
+    if session == MAP:  # It does not use the function that is edited next.
+        with pytest.raises(NotRetryable, match="nothing to retry"):
+            story.retry(PLAIN, f"{PLAIN} + 1")
+    else:
+        assert (story.retry(PLAIN, f"{PLAIN} + 1"), story.effects) == (State.COMPLETED, before)
 
 
 def test_a_caller_that_starts_afresh_on_request_gets_the_outer_setup(story):
