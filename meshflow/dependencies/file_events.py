@@ -26,6 +26,7 @@ from meshflow.dependencies.tracing import is_launcher, variables_of
 from meshflow.protocol import dependencies
 from meshflow.protocol.dependencies import INCIDENTAL, MEASURED, POSSIBLE, Dependency, Kind
 from meshflow.sources import importer
+from meshflow.system import lookup_watch
 
 _OWN_MODULES = ("meshflow.volumes.", "meshflow.system.reaper")
 _EXISTS = frozenset(("exists", "lexists", "isfile", "isdir", "is_file", "is_dir"))
@@ -316,6 +317,11 @@ def deferred_events(recording: Recording) -> list[Dependency]:
 
 def record_command(recording: Recording, words: Sequence[str], folder: str, environment: Any) -> None:
     """The task runs this command in a folder."""
+    with lookup_watch.unwatched():  # Each word of the command is tried as a path.
+        _record_command(recording, words, folder, environment)
+
+
+def _record_command(recording: Recording, words: Sequence[str], folder: str, environment: Any) -> None:
     absolute = os.path.normpath(folder) if folder[:1] == "/" and "/.." not in folder else absolute_path(folder)
     referenced = commands.parse_command(words, absolute, environment)
     recording.add_command(referenced, absolute)

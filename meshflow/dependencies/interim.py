@@ -28,3 +28,9 @@ def failed_lookups() -> Sequence[str]:
         if trace is not None:
             observer._handle(lambda *_: trace.collect(), ())
         return [*(() if trace is None else trace.missing), *observer.recording.step_lookups]
+
+
+def step_writes() -> Sequence[str]:
+    """The absolute paths in its working folder that the Python code of a step is known to have written."""
+    with observer.resumed():
+        return [*observer.recording.step_writes]

@@ -49,6 +49,11 @@ _SWITCH = re.compile(r"-[uxeBEIOs]+")
 """An option of Python or of a shell that takes no value."""
 _IMPORT = re.compile(r"\bimport\b")
 _LISTING = re.compile(r"""\b(?:list\.files|dir|dir_ls|readdir|listdir|scandir)\(\s*(?:path\s*=\s*)?(?:["']([^"']*))?""")
+_SUFFIX_AT_TOP = re.compile(
+    r"""\b(?:list\.files|dir)\(\s*(?:(?:path\s*=\s*)?["']\./?["']\s*,\s*(?:pattern\s*=)?|pattern\s*=)\s*"""
+    r"""["'][^"'|]*\.\]?(\w+)\$["']\s*(?:,\s*full\.names\s*=\s*\w+\s*)?\)"""
+)
+"""As in R's `list.files(pattern = "[.]csv$")`."""
 _TEST_IN_CODE = re.compile(
     r"(?:file|dir)[._](?:exists?|test|info)|\b(?:is(?:file|dir|path)|exist|try|tryCatch)\b|\.glob\("
 )
@@ -73,6 +78,8 @@ class Mentions:
     """Patterns for names that the code computes, and words that may be folders."""
     anywhere: set[str] = field(default_factory=set)
     """Patterns that it searches in all folders."""
+    top_globs: set[str] = field(default_factory=set)
+    """Patterns for its searches in its start folder, of which the code gives only a part."""
     endings: set[str] = field(default_factory=set)
     """What it appends to computed names, as it does for the sidecar of an input."""
     listed: set[str] = field(default_factory=set)
@@ -111,6 +118,7 @@ class Mentions:
         self.patterns |= other.patterns
         self.guesses |= other.guesses
         self.anywhere |= other.anywhere
+        self.top_globs |= other.top_globs
         self.endings |= other.endings
         self.listed |= other.listed
         self.written |= other.written
@@ -159,6 +167,9 @@ class Mentions:
                 self.add_listing(posixpath.dirname(start))
         elif _COMPUTED.search(text):
             self.add_path(_WILDCARDS.sub(UNKNOWN, text))
+            pattern = _normalized(_WILDCARDS.sub("*", _COMPUTED.sub("*", text)))
+            if "/" not in pattern and "." in pattern:
+                self.top_globs.add(pattern)
         elif path := _normalized(_WILDCARDS.sub("*", text)):
             (self.patterns if "*" in path else self.names).add(path)
 
@@ -185,7 +196,9 @@ class Mentions:
         for path in _concatenations(text):
             self.add_path(path)
         for listing in _LISTING.finditer(text):
-            if listing[1] is not None or text.startswith((")", "pattern"), listing.end()):
+            if by_suffix := _SUFFIX_AT_TOP.match(text, listing.start()):
+                self.top_globs.add(f"*.{by_suffix[1]}")
+            elif listing[1] is not None or text.startswith((")", "pattern"), listing.end()):
                 self.add_listing(listing[1] or ".")
             else:
                 self.add_listing(UNKNOWN)

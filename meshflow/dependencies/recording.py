@@ -75,6 +75,8 @@ class Recording:
         """The links that it has made, each with its targets in their order. They may be gone at its end."""
         self.is_in_step = False
         """Whether its own code runs in a working folder."""
+        self.step_writes: set[str] = set()
+        """Some paths in a step's working folder that its Python code has written."""
         self.step_lookups: dict[str, None] = {}
         """The paths in a step's working folder at which its Python code has found nothing."""
         self._read: dict[str, Dependency] = {}
@@ -102,6 +104,8 @@ class Recording:
         """Python code has found nothing at this path in a working folder. If it then writes it, the file is its own."""
         if is_written:
             self.step_lookups.pop(path, None)
+            if len(self.step_writes) < _MAX_STEP_LOOKUPS:
+                self.step_writes.add(path)
         elif len(self.step_lookups) < _MAX_STEP_LOOKUPS:
             self.step_lookups[path] = None
 

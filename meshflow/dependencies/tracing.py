@@ -27,6 +27,7 @@ from meshflow.dependencies.recording import Recording
 from meshflow.errors import WorkflowError
 from meshflow.protocol.dependencies import ABSENT, FILE, POSSIBLE, Dependency, Kind
 from meshflow.protocol.outcomes import Note, Topic
+from meshflow.system import lookup_watch
 
 if TYPE_CHECKING:
     from meshflow.dependencies.strace_log import Accesses
@@ -134,7 +135,8 @@ class Trace:
         words = [*map(os.fsdecode, ["/bin/sh", "-c", *arguments] if given.get("shell") else arguments)]
         words[0] = os.fsdecode(given.get("executable") or words[0])
         folder, variables = os.path.abspath(os.fsdecode(given.get("cwd") or ".")), variables_of(given.get("env"))
-        named = commands.parse_command(words, folder, variables)
+        with lookup_watch.unwatched():
+            named = commands.parse_command(words, folder, variables)
         program = os.path.join(folder, words[0]) if "/" in words[0] else words[0]
         if shutil.which(program, path=variables.get("PATH", os.defpath)) is None:
             return False

@@ -8,6 +8,7 @@ import tempfile
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import replace
+from functools import partial
 from pathlib import Path, PurePath
 from typing import TYPE_CHECKING, Any, BinaryIO, Unpack
 
@@ -32,6 +33,7 @@ from meshflow.protocol.outcomes import Note, Topic
 from meshflow.sources import importer
 from meshflow.sources.project import key_in
 from meshflow.sources.script import current_folder
+from meshflow.system import lookup_watch
 from meshflow.system.node_paths import text_for_nodes
 from meshflow.system.output_stream import RecordedOutput
 from meshflow.system.process_group import StopSignal
@@ -285,6 +287,17 @@ class NotebookTask(Step):
 
         And the exceptions of `Step._staged`.
         """
+        return self._with_missed_files(partial(self._run_notebook, data, store, signal, context))
+
+    def _run_notebook(
+        self,
+        data: MultiTaskData,
+        store: DataStoreDocument,
+        signal: TaskSignal,
+        context: TaskContext,
+        supplied: Collection[str],
+        may_repeat: bool,
+    ) -> Action:
         files = self.files(data, store)
         variables = self._variables(data, store, files)
         output = self._output.render(self.name, variables)
@@ -297,7 +310,7 @@ class NotebookTask(Step):
             and self._code_digest() not in ("", self._submitted_code)
         ):
             task_notes.add(Note(Topic.OTHER_NOTEBOOK, self._notebook))
-        with self._staged(data, store, files, report=output, scripts=scripts) as (staged, log):
+        with self._staged(data, store, files, output, scripts, supplied, may_repeat) as (staged, log):
             workspace = staged or Path(self._workspace or "").absolute()
             with tempfile.TemporaryDirectory(prefix="meshflow-notebook-") as folder:
                 is_diverted = diversion.volume is not None and (staged is None or os.path.isabs(output))
@@ -313,17 +326,19 @@ class NotebookTask(Step):
                 )
                 if self._start_folder:
                     (workspace / self._start_folder).mkdir(parents=True, exist_ok=True)
-                with observer.paused() if self._submitted_notebook else nullcontext():  # Only its code cells count.
+                only_cells_count = observer.paused() if self._submitted_notebook else nullcontext()
+                with only_cells_count, lookup_watch.unwatched():
                     notebook = self._source_of(workspace, session)
                 self._prepare(notebook, session, self._values(variables))
                 observer.record_notebook(_code_cells(notebook) or (), str(workspace / self._start_folder))
                 try:
-                    for name, value in self._execute(session, abort_watch(signal), log).items():
-                        data[name] = value
+                    results = self._execute(session, abort_watch(signal), log)
                 finally:
                     _save_excerpt(session.notebook, output, store, context)
                     if is_diverted and diversion.volume is not None:
                         shutil.copy(session.output, Path(diversion.volume.url, Path(output).name))
+        for name, value in results.items():
+            data[name] = value
         return Action(data)
 
     def _execute(self, session: Session, stop: StopSignal | None, log: BinaryIO | None) -> dict[str, Any]:

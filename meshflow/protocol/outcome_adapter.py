@@ -60,6 +60,7 @@ _NOTE_STARTS = {
     Topic.PROJECT_COPY: "note: hosts have another folder at the project's path: ",
     Topic.CHANGED_COPY: "note: files on other hosts have changed during discarded attempts: ",
     Topic.MISSED_FILE: "note: steps have not got files that the project has: ",
+    Topic.SUPPLIED_FILE: "note: steps have run again with undeclared files that they had looked for: ",
     Topic.SHELL_VARIABLE: "note: tasks have read variables that only the submitter's shell has: ",
     Topic.SHELL_SETTING: "note: tasks have run with other settings than the submitter's shell: ",
     Topic.OUTDATED_CODE: "note: a schedule has run with outdated code: ",

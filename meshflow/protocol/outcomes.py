@@ -168,6 +168,7 @@ class Topic(Enum):
     """With NEEDS_PROJECT: only the host's copy is the reason, which any process of the host may have used."""
     CHANGED_COPY = "changed_copy"
     MISSED_FILE = "missed_file"
+    SUPPLIED_FILE = "supplied_file"
     SHELL_VARIABLE = "shell_variable"
     SHELL_SETTING = "shell_setting"
     OUTDATED_CODE = "outdated_code"

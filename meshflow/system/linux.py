@@ -3,11 +3,12 @@
 The builds of conda-forge, and older ones of uv, are made for old versions of the C library, so they lack these names on
 every kernel. No other module takes them from `os` or `fcntl`.
 
-Source: memfd_create(2), pidfd_open(2), fcntl(2), syncfs(2), syscall(2).
+Source: memfd_create(2), pidfd_open(2), openat2(2), fcntl(2), syncfs(2), syscall(2).
 """
 
 import errno
 import os
+import struct
 import sys
 from collections.abc import Callable
 from functools import cache
@@ -30,7 +31,12 @@ _MEMFD_CREATE = {"x86_64": 319, "aarch64": 279, "riscv64": 279, "ppc64le": 360, 
 """The number of the system call in a 64-bit program. The C library has a function for it only since glibc 2.27."""
 
 _PIDFD_OPEN = 434
+_OPENAT2 = 437
 """New system calls have the same number on all of these processors."""
+
+_AT_FDCWD = -100
+_RESOLVE_CACHED = 0x20
+_OPEN_IF_CACHED = struct.pack("QQQ", os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC if IS_LINUX else 0, 0, _RESOLVE_CACHED)
 
 
 def memfd_create(name: str, flags: int = MFD_CLOEXEC) -> int:
@@ -57,6 +63,16 @@ def pidfd_open(pid: int) -> int:
     return _pidfd_open()(pid, 0)
 
 
+def cached_lookup(path: bytes) -> int:
+    """What the kernel's cache of directory entries says of an absolute path: 0 if it exists, `ENOENT` if it does not,
+    and `EAGAIN` if that is not known. Any other error number means that the cache cannot be asked."""
+    try:
+        os.close(_openat2()(_AT_FDCWD, path, _OPEN_IF_CACHED, len(_OPEN_IF_CACHED)))
+    except OSError as problem:
+        return problem.errno or errno.ENOSYS
+    return 0
+
+
 def syncfs(file: int) -> bool:
     """Write all changes of the filesystem with this file to its disk. Returns whether this was possible."""
     try:
@@ -73,6 +89,11 @@ def _memfd_create() -> Callable[..., int]:
 @cache
 def _pidfd_open() -> Callable[..., int]:
     return _system_call("pidfd_open", _PIDFD_OPEN)
+
+
+@cache
+def _openat2() -> Callable[..., int]:
+    return _system_call("openat2", _OPENAT2 if IS_LINUX else None)
 
 
 def _system_call(name: str, number: int | None) -> Callable[..., int]:

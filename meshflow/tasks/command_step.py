@@ -8,6 +8,7 @@ import re
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple, Self, TypeAlias, Unpack
 
@@ -210,6 +211,16 @@ class CommandStep(Step, ABC):
 
         And the errors of `Step._staged`.
         """
+        return self._with_missed_files(partial(self._run_commands, data, store, signal))
+
+    def _run_commands(
+        self,
+        data: MultiTaskData,
+        store: DataStoreDocument,
+        signal: TaskSignal,
+        supplied: Collection[str],
+        may_repeat: bool,
+    ) -> Action:
         files = self.files(data, store)
         templates = self._with_values(data, store, files)
         commands = [self._render(*each) for each in templates]
@@ -218,7 +229,7 @@ class CommandStep(Step, ABC):
         stderr: list[str] = []
         with (
             self._launching(commands) if self._scripts else nullcontext(Launch(commands)) as launch,
-            self._staged(data, store, files, scripts=launch.scripts) as (staged, log),
+            self._staged(data, store, files, None, launch.scripts, supplied, may_repeat) as (staged, log),
             self._executing(staged or launch.folder, abort_watch(signal)) as execute,
         ):
             for command, (template, values) in zip(launch.commands, templates, strict=True):

@@ -104,7 +104,11 @@ class ComputedNames:
         if mentions.lists_computed_folder:
             folders = {posixpath.dirname(text) for text in inputs if not is_tree(text) and not is_outside(text)}
             texts.update(f"{folder}/*" for folder in folders if folder and not Pattern(folder).wildcards)
-        return [*found, *(key for text in sorted(texts) for key in self._unclaimed(text))][:_MAX_FOUND]
+        return [*found, *self.unclaimed(texts)][:_MAX_FOUND]
+
+    def unclaimed(self, texts: Iterable[str]) -> list[str]:
+        """Some files that fit these texts for `Pattern`, and that no step declares."""
+        return [key for text in sorted(texts) for key in self._unclaimed(text)][:_MAX_FOUND]
 
     def beside_project(self, mentions: Mentions, declared: Collection[str]) -> list[str]:
         """What the code names above the project, where a step has only its declared files."""

@@ -87,6 +87,7 @@ class InputSelector:
         self._outputs: dict[str, Pattern] = {}
         """Those of all steps."""
         self._condensed_outputs: set[str] = set()
+        self._project_outputs: tuple[str, ...] = ()
         self.readers: dict[str, list[Step]] = {}
         """The steps that declare or mention a file, by its absolute path."""
 
@@ -101,6 +102,7 @@ class InputSelector:
         written = {*outputs, *(text for use in uses for text in use.outputs)}
         self._outputs = {text: Pattern(text) for text in sorted(written)}
         self._condensed_outputs = {*condensed(written)}
+        self._project_outputs = tuple(sorted(self._condensed_outputs))
         pattern_counts = Counter(text for use in uses for text in use.mentions.patterns)
         script_counts = Counter(key for use in uses for key in use.scripts)
         for use in uses:
@@ -182,9 +184,7 @@ class InputSelector:
         volume = folder_of(step.volume)
         has_project = volume is not None and self._real(volume) in self._projects
         top = volume if volume is not None and has_project else self._projects[0]
-        for name in use.inputs | (mentions.names - mentions.written):
-            path = os.path.normpath(os.path.join(volume or top, name)) + "/" * (is_tree(name) and name != ALL)
-            self.readers.setdefault(path, []).append(step)
+        self._add_reader(use, volume or top)
 
         declared = (use.inputs | use.outputs) - {ALL}
         in_lists = self._listed_files(top, use) - mentions.written - declared
@@ -202,6 +202,7 @@ class InputSelector:
         others = [folder for folder in self._projects if folder != top]
         elsewhere = {x for x in (names | settings) - present for folder in others if self._is_file(f"{folder}/{x}")}
         vars(step).pop("_project_files", None)  # The step of a `Dag` may have been submitted before.
+        vars(step).pop("_project_outputs", None)
         step._take_started_scripts([key for key in mentions.started_scripts if _is_key(key)])
         patterns = {text for text in mentions.patterns if _is_key(text) and not self._environments.above(top, text)}
         if not has_project:
@@ -209,20 +210,24 @@ class InputSelector:
             step._take_wanted(unavailable=sorted({*present, *elsewhere, *excess, *matched}))
             return
 
+        step._project_outputs = self._project_outputs
         computed = self._computed_in(top)
         spelled = computed.spelled(mentions, declared)
         doubtful = {*computed.beside_project(mentions, declared)}
         doubtful.update(computed.left_out_of_listings(mentions, use.inputs, required))
         asked = {*(present - settings), *filter(_is_file_name, names - present), *spelled.names}
         guesses = self._guesses(mentions, top, declared)
+        doubtful.update(computed.unclaimed(mentions.top_globs - guesses))
         hidden = self._hidden_files(top) - declared if mentions.uses_tools else set()
         endings = sorted(mentions.endings) if use.inputs else []
         templates = use.values.templates
         wanted = (*asked, *listed, *settings, *hidden, *guesses, *spelled.templates, *(patterns - {EVERYTHING}))
-        if not step._trace:  # A trace shows what it misses.
-            doubtful.update(computed.maybe_missed(mentions, [*wanted, *(f"*{each}" for each in endings)], use.inputs))
+        supplied = [*wanted, *(f"*{each}" for each in endings)]
+        maybe_missed = [] if step._trace else computed.maybe_missed(mentions, supplied, use.inputs)
+        if mentions.searches_top:  # No watch tells which names a listing has lacked.
+            doubtful.update(maybe_missed)
         if not (wanted or endings or templates):
-            step._take_wanted(unavailable=sorted(elsewhere | excess | doubtful))
+            step._take_wanted(unavailable=sorted(elsewhere | excess | doubtful), doubtful=maybe_missed)
             return
         unusable = settings_files.unusable(top, settings)
         sidecar_outputs = {text for text in self._outputs if endings and text.endswith((*endings, "/", "}"))}
@@ -241,9 +246,15 @@ class InputSelector:
             templates=use.values.templates,
             columns=use.values.columns,
             for_rows=spelled.templates,
+            doubtful=maybe_missed,
         )
         if unwatched := hidden | {name for name in present - settings if not _is_file_name(name)}:
             step._project_files = tuple(sorted(unwatched))
+
+    def _add_reader(self, use: _Use, folder: str) -> None:
+        for name in use.inputs | (use.mentions.names - use.mentions.written):
+            path = os.path.normpath(os.path.join(folder, name)) + "/" * (is_tree(name) and name != ALL)
+            self.readers.setdefault(path, []).append(use.step)
 
     def _select_environments(self, use: _Use, top: str, declared: set[str]) -> None:
         step = use.step
@@ -268,7 +279,8 @@ class InputSelector:
         """Those that are in a folder of the project, and mean no file of the step."""
         searched = {text for name in mentions.anywhere for text in self._at_all_depths(top, name)}
         commands = {f"{word}/" for word in mentions.subcommands if word.isalpha() and self._outputs_for(f"{word}/")}
-        texts = filter(_is_key, (mentions.guesses - commands) | searched | settings_files.package_folders(mentions))
+        guesses = (mentions.guesses - commands) | searched | mentions.top_globs
+        texts = filter(_is_key, guesses | settings_files.package_folders(mentions))
         patterns = [Pattern(text) for text in texts if text.rstrip("/") not in {*mentions.written, *declared}]
         existing = [each for each in patterns if self._is_folder(f"{top}/{each.top}") or self._is_for_outputs(each)]
         existing = [each for each in existing if not self._environments.above(top, each.text)]

@@ -111,6 +111,8 @@ def stage_locally(step: Step, stage: Callable[[MultiTaskData], LocalStaging]) ->
         files: StepFiles,
         report: str | None = None,
         scripts: Collection[str] = (),
+        supplied: Collection[str] = (),
+        may_repeat: bool = False,
     ) -> Any:
         return stage(data).staged(store, files, scripts)
 

@@ -4,12 +4,13 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, BinaryIO
+from typing import TYPE_CHECKING, Any, BinaryIO, TypeVar
 
 from meshflow.config.spelling import unspelled
 from meshflow.errors import UsageError
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.task_data import MultiTaskData, TaskData
+from meshflow.protocol.outcomes import Topic
 from meshflow.tasks.file_names import EmptyValue, FileName
 from meshflow.tasks.output_marks import (
     OptionalInputs,
@@ -20,9 +21,10 @@ from meshflow.tasks.step_call import CallableStep
 from meshflow.tasks.step_files import FileSearch, StepFiles, render_files, render_log, respelt_values, staged_paths
 from meshflow.tasks.step_log import Log, writing_log
 from meshflow.tasks.variables import Variables
+from meshflow.volumes.errors import RepeatStep
 from meshflow.volumes.fence import fence
 from meshflow.volumes.file_ref import FileRef
-from meshflow.volumes.keys import ALL, covers, is_tree
+from meshflow.volumes.keys import ALL, covering, covers, format_keys, is_tree
 from meshflow.volumes.patterns import Pattern
 from meshflow.volumes.places import folder_of
 
@@ -31,8 +33,14 @@ if TYPE_CHECKING:
     from meshflow.tasks.project_environments import ProjectEnvironments
     from meshflow.tasks.step_scripts import StepScripts
     from meshflow.volumes.implicit_inputs import ImplicitInputs
+    from meshflow.volumes.missed_files import StepInProject
     from meshflow.volumes.path_values import Lookup
     from meshflow.volumes.staging import Staging
+
+T = TypeVar("T")
+
+_MAX_REPEATS = 6
+"""A step that fails for each missing file reveals only one in each attempt."""
 
 
 class StagedStep(CallableStep):
@@ -56,6 +64,8 @@ class StagedStep(CallableStep):
     """The fields of `Wanted`; empty: its code asks for no undeclared file."""
     _project_files: tuple[str, ...] = ()
     """Those of them whose absence no attempt records. They are in its fingerprint, so that a retry notices new ones."""
+    _project_outputs: tuple[str, ...] | None = None
+    """Patterns for the outputs of all steps of its workflow; None: its volume is not the project folder."""
     _started_scripts: tuple[str, ...] = ()
     """The scripts that its command starts, and that were not submitted."""
     _environments: tuple[Any, ...] = ()
@@ -296,6 +306,32 @@ class StagedStep(CallableStep):
         is_output = any(covers(name, key) for name in own)
         return not is_output and any(Pattern(text).covers(key) for text in self._earlier_temporary)
 
+    def _with_missed_files(self, attempt: Callable[[frozenset[str], bool], T]) -> T:
+        """The result of a step whose code runs in other processes, so that it can start afresh. `attempt` passes its
+        arguments to `_staged`."""
+        supplied: frozenset[str] = frozenset()
+        repeats_left = 0 if self.job_options.at_most_once else _MAX_REPEATS
+        while True:
+            try:
+                return attempt(supplied, repeats_left > 0)
+            except RepeatStep as request:
+                from meshflow.volumes import remarks  # Few steps need it.
+
+                added = request.keys - supplied
+                outermost = [key for key in added if added.isdisjoint(covering(key)[1:])]
+                remarks.tell(Topic.SUPPLIED_FILE, self.name, format_keys(outermost, 3))
+                supplied = request.keys
+                repeats_left -= 1
+
+    def _in_project(self, store: DataStoreDocument) -> "StepInProject | None":
+        if self._project_outputs is None:
+            return None
+        from meshflow.volumes.missed_files import StepInProject  # Few steps need it.
+
+        inputs = tuple(name.text for name in self._inputs if not name.is_one_placeholder)
+        scratch = tuple(pattern for pattern in self._scratch if pattern != "*")
+        return StepInProject(store._run, self.name.partition("[")[0], self._project_outputs, inputs, scratch)
+
     @contextmanager
     def _staged(
         self,
@@ -304,10 +340,12 @@ class StagedStep(CallableStep):
         files: StepFiles,
         report: str | None = None,
         scripts: Collection[str] = (),
+        supplied: Collection[str] = (),
+        may_repeat: bool = False,
     ) -> Iterator[tuple[Path | None, BinaryIO | None]]:
         """The working folder with the inputs, and the open log; None if there is none. The outputs are copied from the
         folder when the block has ended without an error. `report` names an output that is copied even after an error.
-        `scripts` are the keys of submitted scripts that the folder gets too.
+        `scripts` are the keys of submitted scripts that the folder gets too. The rest is from `_with_missed_files`.
 
         Raises: as `Staging.folder`.
         """
@@ -319,15 +357,19 @@ class StagedStep(CallableStep):
         staging = self._staging(data, self._optional_keys(files))
         staging.owned = self._owned_trees(files)
         staging.find_implicit = self._implicit_search(files, data, store)
+        staging.in_project = self._in_project(store)
+        staging.supplied = supplied
+        staging.may_repeat = may_repeat
         environments = self._used_environments
         with (
             staging.folder(files.inputs, files.outputs, report, scripts) as folder,
             nullcontext() if environments is None else environments.provided(self.name, folder),
         ):
             if files.log is None or self._volume is None:
-                yield folder, None
+                with staging.watching():
+                    yield folder, None
             else:
-                with writing_log(self.name, self._volume, folder, files.log) as log:
+                with writing_log(self.name, self._volume, folder, files.log) as log, staging.watching():
                     yield folder, log
             if self._temporary:  # Nobody would remove them again.
                 fence.wait()

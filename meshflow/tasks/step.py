@@ -66,6 +66,7 @@ _NOT_FINGERPRINTED = (
         "_chosen",
         "_scripts",
         "_wanted",
+        "_project_outputs",
         "_environments",
         "_started_scripts",
     ),

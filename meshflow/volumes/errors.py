@@ -25,3 +25,11 @@ class VolumeFailed(WorkflowError):
     """A volume cannot be reached, or refuses a request."""
 
     _is_host_fault = True
+
+
+class RepeatStep(Exception):
+    """The attempt of a step is discarded. It must run again with these further files and folders of the project."""
+
+    def __init__(self, keys: frozenset[str]) -> None:
+        super().__init__(keys)
+        self.keys = keys

@@ -59,6 +59,8 @@ class Wanted(NamedTuple):
     """The keys and attributes that it may take from such values."""
     for_rows: tuple[str, ...] = ()
     """Texts for `Pattern` whose star it may fill with a part of the name of a declared file."""
+    doubtful: tuple[str, ...] = ()
+    """Files of the project that it may test for. They are named if its lookups cannot be watched."""
 
     @property
     def needs_volume(self) -> bool:
@@ -87,10 +89,12 @@ class ImplicitInputs:
         """
         self.keys: list[str] = []
         self.withheld = {*wanted.unavailable}
+        self.doubtful = wanted.doubtful
         self._task = task
         self._wanted = wanted
         self._has_inputs = bool(inputs)
         self._declared = {*inputs, *outputs} - {ALL}
+        self._listings: list[Pattern] = []
         if storage is None:
             return
         self._storage = storage
@@ -140,7 +144,7 @@ class ImplicitInputs:
         if not self._storage.exists(name):
             if not is_output:
                 self._storage.record(Kind.INPUTS, ALL + escape(name), "")
-        elif is_output or self._is_listed(name) or self._is_too_large([name]):
+        elif is_output or self.is_listed(name) or is_too_large(self._storage, [name]):
             self.withheld.add(name)
         else:
             self.keys.append(name)
@@ -149,7 +153,7 @@ class ImplicitInputs:
         own = {*inputs}.intersection((*self._wanted.listed, *self._wanted.also_listed))
         names, missed = listed_files.for_row(self._wanted.listed, own)
         names = [name for name in names if not self._is_declared(name)]
-        if self._is_too_large(names):
+        if is_too_large(self._storage, names):
             missed += names
         else:
             for name in names:
@@ -195,7 +199,9 @@ class ImplicitInputs:
         is_folder = is_tree(pattern.text)
         found = self._storage.keys_below(pattern.literals[0]) if is_folder else pattern.search(self._storage)
         keys = [key for key in found if not self._is_declared(key)]
-        problem = _TOO_LARGE if self._is_too_large(keys) else _HAS_OUTPUTS if any(map(self._is_output, keys)) else ""
+        problem = (
+            _TOO_LARGE if is_too_large(self._storage, keys) else _HAS_OUTPUTS if any(map(self._is_output, keys)) else ""
+        )
         if problem and pattern.text in self._wanted.required:
             raise MissingFile(
                 f"task {self._task!r} was not started: it uses {pattern.text!r} ({format_keys(keys, 3)}), and "
@@ -208,7 +214,7 @@ class ImplicitInputs:
             return
         name = pattern.literals[0] if is_folder else ALL + pattern.text
         self._storage.record(Kind.INPUTS, name, "\n".join(sorted(found)))
-        self.withheld.update(filter(self._is_listed, keys))
+        self.withheld.update(filter(self.is_listed, keys))
         self.keys += [key for key in keys if key not in self.withheld]
 
     def _is_declared(self, key: str) -> bool:
@@ -219,7 +225,8 @@ class ImplicitInputs:
             return True
         return any(map(pattern.covers, self._declared))
 
-    def _is_listed(self, key: str) -> bool:
+    def is_listed(self, key: str) -> bool:
+        """Whether invariant 3 withholds this file."""
         return any(each.covers(key) for each in self._listings)
 
     @cached_property
@@ -229,20 +236,23 @@ class ImplicitInputs:
     def _is_output(self, key: str) -> bool:
         return any(each.text == ALL or each.covers(key) for each in self._outputs)
 
-    def _is_too_large(self, keys: Sequence[str]) -> bool:
-        total_bytes = 0
-        for key in keys if len(keys) <= MAX_FILES else ():
-            total_bytes += self._size_bytes(key)
-            if total_bytes > MAX_BYTES:
-                return True
-        return len(keys) > MAX_FILES
 
-    def _size_bytes(self, key: str) -> int:
-        if self._storage.folder is None:
-            state = self._storage.state(key)
-            return 0 if state is None else state.size
-        found = status_of(f"{self._storage.folder}/{key}")
-        return 0 if found is None else found.st_size
+def is_too_large(storage: Storage, keys: Sequence[str]) -> bool:
+    """Whether these files are more than a step gets without a declaration."""
+    total_bytes = 0
+    for key in keys if len(keys) <= MAX_FILES else ():
+        total_bytes += 0 if is_tree(key) else _size_bytes(storage, key)
+        if total_bytes > MAX_BYTES:
+            return True
+    return len(keys) > MAX_FILES
+
+
+def _size_bytes(storage: Storage, key: str) -> int:
+    if storage.folder is None:
+        state = storage.state(key)
+        return 0 if state is None else state.size
+    found = status_of(f"{storage.folder}/{key}")
+    return 0 if found is None else found.st_size
 
 
 def _identifying_parts(key: str) -> set[str]:

@@ -4,7 +4,7 @@
 """
 
 import os
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -162,6 +162,8 @@ def _is_of_host(dependency: Dependency) -> bool:
 active: RunFolders | None = None
 check_own_disk: Callable[[Sequence[Dependency]], None] | None = None
 """While a step runs on a host that does not see its project: raises if it must move for what it has used."""
+names_beside_project: Collection[str] = ()
+"""On such a host: some names in the parent of the project, which no server lists."""
 
 
 def check_running_task() -> None:

@@ -15,7 +15,7 @@ import logging
 import os
 import re
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from functools import lru_cache, partial
 from itertools import chain, filterfalse
 from pathlib import Path
@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, BinaryIO, NamedTuple, Protocol
 from meshflow.dependencies import interim
 from meshflow.dependencies.observer import observer
 from meshflow.dependencies.states import status, status_of
-from meshflow.errors import MeshflowError, UsageError
+from meshflow.errors import MeshflowError, StopTask, UsageError
 from meshflow.models.task_data import MultiTaskData
 from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.protocol.outcomes import Topic
@@ -33,6 +33,7 @@ from meshflow.system.file_times import is_whole, unsettled_s
 from meshflow.volumes import file_cache, hdf5_links, lost_paths, remarks, run_folders, stale_files
 from meshflow.volumes.checksums import FileState
 from meshflow.volumes.connection import WORK_AREA
+from meshflow.volumes.errors import RepeatStep
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.file_states import size_and_checksum
 from meshflow.volumes.file_types import type_of_name
@@ -60,6 +61,7 @@ from meshflow.volumes.working_folder import Layout, WorkingFolder, retain_on_fai
 
 if TYPE_CHECKING:
     from meshflow.volumes.implicit_inputs import ImplicitInputs
+    from meshflow.volumes.missed_files import MissedFiles, StepInProject
 
 _log = logging.getLogger(__name__)
 
@@ -129,6 +131,13 @@ class Staging:
     find_implicit: "Callable[[Staging], ImplicitInputs] | None" = None
     """Searches the files that the step gets without declaring them; None: it asks for none."""
     withheld: Collection[str] = ()
+    _found: "ImplicitInputs | None" = None
+    _missed_files: "MissedFiles | None" = None
+    in_project: "StepInProject | None" = None
+    """None: the volume is not the project folder, so the step cannot expect undeclared files."""
+    supplied: Collection[str] = ()
+    """The files and folders that earlier attempts have missed."""
+    may_repeat = False
 
     def __init__(
         self,
@@ -193,7 +202,9 @@ class Staging:
         `scripts`, unless inputs have their names.
 
         Raises:
-            MissingFile: an input does not exist, and the block does not run; or an output does not exist after it.
+            MissingFile: an input does not exist, and the block does not run; or an output does not exist after it; or
+                the step has missed a file of the project.
+            RepeatStep: it has missed one, and `may_repeat`.
             FileChanged: an input differs from the written file, of which no copy was kept; or the step has changed an
                 input through its link.
             UsageError: the volume is missing, or a file would be replaced that no step has made.
@@ -218,17 +229,22 @@ class Staging:
             with self._working_folder, retain_on_failure(self._task, whole, self._is_input, self._inner):
                 try:
                     self._prepare(inputs, outputs, top, scripts)
+                    self._stage_supplied(names, top)
                     try:
                         with observer.resumed():
                             yield Path(top)
                     except Exception as exc:
-                        problems = self._save_report(report, top), self._changed_link(), self._undeclared(exc, top)
-                        for problem in filter(None, problems):
-                            exc.add_note(problem)
-                        raise
-                    self._finish(outputs, report, top)
+                        supplement = self._check_failure(exc, report, top)
+                        if supplement is None:
+                            raise
+                    else:
+                        supplement = self._check_success(top)
+                    if supplement is None:
+                        self._finish(outputs, report, top)
                 finally:
                     self._keep_copies()
+            if supplement is not None:
+                raise RepeatStep(supplement)
             self._tell_dropped()
 
     def _prepare(
@@ -258,25 +274,74 @@ class Staging:
             return ()
         found = self.find_implicit(self)
         self.withheld = found.withheld
+        self._found = found
         return found.keys
 
-    def _tell_missed(self, folder: str) -> None:
-        """Name the files of the project that the step has asked for in vain."""
-        missed = {*self.withheld}
-        if (paths := interim.failed_lookups()) and folder_of(self._volume) is not None:
-            keys = {path.removeprefix(f"{folder}/") for path in paths if path.startswith(f"{folder}/")}
-            keys = {key for key in keys if not self._is_output(key) and not is_scratch(key, self._scratch)}
-            keys = {key for key in keys if not os.path.lexists(f"{folder}/{key}")}
-            found = [key for key in keys if self.storage.exists(key)]
-            if unforeseen := sorted({*found} - missed):  # A kept result would not have the note.
-                observer.add(Dependency(Kind.UNKNOWN, f"it has missed {unforeseen[0]}"))
-            missed.update(found, filter(self._is_visible_folder, keys.difference(found)))
-        if missed := {key for key in missed if not os.path.lexists(f"{folder}/{key}")}:
-            remarks.tell(Topic.MISSED_FILE, self._task, format_keys(missed, 3))
+    def watching(self) -> AbstractContextManager[None]:
+        """Within `folder`: the code of the step runs within this block."""
+        return nullcontext() if self._missed_files is None else self._missed_files.watching()
 
-    def _is_visible_folder(self, key: str) -> bool:
-        """Code looks for hidden ones, such as `.git`, to find the top of the project."""
-        return not key.startswith(".") and bool(self.storage.names_in(f"{key}/"))
+    def _stage_supplied(self, declared: Collection[str], folder: str) -> None:
+        if self.in_project is None:
+            return
+        from meshflow.volumes.missed_files import MissedFiles, partial_trees  # Few steps need it.
+
+        trees = partial_trees([*self._external_inputs, *self.supplied], declared)
+        self._missed_files = MissedFiles(self.in_project, self.storage, folder, trees, self.supplied)
+        self._missed_files.record_supplied()
+        for key in sorted(self.supplied):
+            if is_tree(key):
+                self._make_folders(key)
+            else:
+                path = self._input_path(folder, key)
+                self.sizes[key] = 0
+                self._record_input(key, self.storage, key, path, *self.storage.fetch(key, path))
+                self._external_inputs[key] = None
+        if self.supplied:
+            self._stage_sources(folder)
+
+    def _check_failure(self, failure: Exception, report: str | None, folder: str) -> frozenset[str] | None:
+        """The files with which the step must run again; None: it fails, and the error has got its hints."""
+        hint = ""
+        if self._missed_files is not None and not isinstance(failure, StopTask):
+            with suppress(MeshflowError):
+                misses = self._missed_files.find(self._declared_outputs, self._is_listed)
+                if self.may_repeat and (supplement := self._missed_files.supplement(misses.needed)):
+                    return supplement
+                hint = misses.message(self._task)
+        problems = self._save_report(report, folder), self._changed_link(), self._undeclared(failure, folder) or hint
+        for problem in filter(None, problems):
+            failure.add_note(problem)
+        return None
+
+    def _check_success(self, folder: str) -> frozenset[str] | None:
+        """As `_check_failure`, for a step that has not failed. Names the files that it has gone without."""
+        missed = {*self.withheld}
+        if self._missed_files is None:
+            observed = self._missed_on_volume(folder)
+        else:
+            misses = self._missed_files.find(self._declared_outputs, self._is_listed)
+            if self.may_repeat and (supplement := self._missed_files.supplement(misses.needed)):
+                return supplement
+            if misses.needed:
+                raise MissingFile(misses.message(self._task), is_host_fault=False)
+            observed = {*misses.named}
+            missed.update(self._found.doubtful if self._found and misses.may_be_more else ())
+        if unforeseen := sorted(observed - missed):  # A kept result would not have the note.
+            observer.add(Dependency(Kind.UNKNOWN, f"it has missed {unforeseen[0]}"))
+        if missed := {key for key in missed | observed if not os.path.lexists(f"{folder}/{key}")}:
+            remarks.tell(Topic.MISSED_FILE, self._task, format_keys(missed, 3))
+        return None
+
+    def _is_listed(self, key: str) -> bool:
+        return self._found is not None and self._found.is_listed(key)
+
+    def _missed_on_volume(self, folder: str) -> set[str]:
+        """The files of a folder other than the project that Python or a trace saw the step miss."""
+        paths = interim.failed_lookups() if folder_of(self._volume) is not None else ()
+        keys = {path.removeprefix(f"{folder}/") for path in paths if path.startswith(f"{folder}/")}
+        keys = {key for key in keys if not self._is_output(key) and not is_scratch(key, self._scratch)}
+        return {key for key in keys if not os.path.lexists(f"{folder}/{key}") and self.storage.exists(key)}
 
     def _is_owned(self, key: str) -> bool:
         return any(covers(tree, key) for tree in self.owned)
@@ -285,7 +350,6 @@ class Staging:
         if problem := self._changed_link():
             raise FileChanged(problem)
         run_folders.check_running_task()
-        self._tell_missed(folder)
         produced = self._publish_outputs(outputs, folder) if outputs else {}
         is_output = report is None or any(covers(key, report) for key in outputs)
         if not is_output and (problem := self._save_report(report, folder)):

@@ -268,9 +268,10 @@ def test_a_row_gets_the_optional_file_whose_name_a_shell_computes(client: Client
     assert outputs(top) == {"a": b"yes\n", "b": b"yes\n"}
 
 
-def test_python_that_misses_a_folder_is_reported(client: Client, top: Path) -> None:
+def test_python_that_misses_a_folder_gets_it(client: Client, top: Path) -> None:
     write(top, {"scripts/has.py": "import os\nprint(os.path.isdir('conf'))"})
-    assert "has (conf)" in notes(run(client, top, step("has", "$python scripts/has.py")))
+    assert "has (conf/)" in notes(run(client, top, step("has", "$python scripts/has.py")))
+    assert outputs(top) == {"has": b"True\n"}
 
 
 def test_no_limit_hides_a_file_that_a_step_names(client: Client, top: Path) -> None:
@@ -327,7 +328,7 @@ def test_a_row_does_not_get_the_listed_files_of_other_rows(client: Client, top: 
     write(top, dict.fromkeys(listed, "") | {"rows.csv": "sample,path\na,raw/s0.csv\nb,raw/s1.csv\n"})
     lines = ["from meshflow import read_rows", f"FILES = {[*listed, 'conf/x.json']}"]
     lines += ["@task(inputs={'raw': '$path'}, outputs={'out': 'out/$sample'})", "def fit(raw, out):"]
-    count_files = "sum(__import__('os').access(x, 0) for x in FILES)"  # `exists` would be a missed lookup.
+    count_files = "sum(str(x) in FILES for x in getattr(Path(), 'rglob')('*'))"  # `exists` would be a missed lookup.
     lines += [f'    Path(out).write_text(f"{{FILES.index(str(raw))}} {{{count_files}}}")']
     assert notes(run(client, top, *lines, "fit.map(read_rows('rows.csv'))")) == "[]"
     assert outputs(top) == {"a": b"0 2", "b": b"1 2"}
@@ -416,20 +417,31 @@ PROBES = {
 }
 
 
-@pytest.mark.parametrize("is_script", [False, True])
-@pytest.mark.parametrize("probe", [*PROBES, "absent"])
-def test_python_that_misses_a_file_by_a_computed_name_is_reported_each_time(
-    client: Client, top: Path, probe: str, is_script: bool
-) -> None:
-    code = PROBES.get(probe, "Path('txt.enon'[::-1]).exists()")
-    write(top, {"scripts/probe.py": f"{IMPORTS}{code}\n"})
-    function = [*IMPORTS.splitlines(), "@task(outputs=['out/hidden'], cache=True)", "def hidden():"]
-    function += [*(f"    {line}" for line in code.splitlines()), "    Path('out/hidden').touch()", "hidden()"]
-    lines = [step("hidden", "$python scripts/probe.py", "cache=True")] if is_script else function
-    for is_first in (True, False):
-        done = run(client, top, *lines)
-        assert ("hidden (exclude.txt)" in notes(done)) == (probe != "absent")
-        assert bool(ran(done)) == (is_first or probe != "absent")
+def probing_function(code: str) -> list[str]:
+    lines = [*IMPORTS.splitlines(), "@task(outputs=['out/hidden'], cache=True)", "def hidden():"]
+    return [*lines, *(f"    {line}" for line in code.splitlines()), "    Path('out/hidden').touch()", "hidden()"]
+
+
+@pytest.mark.parametrize("probe", PROBES)
+def test_a_script_that_misses_a_file_by_a_computed_name_gets_it(client: Client, top: Path, probe: str) -> None:
+    write(top, {"scripts/probe.py": f"{IMPORTS}{PROBES[probe]}\n"})
+    line = step("hidden", "$python scripts/probe.py", "cache=True")
+    assert "looked for: hidden (exclude.txt)" in notes(run(client, top, line))
+    assert not ran(completed(run(client, top)))
+
+
+@pytest.mark.parametrize("probe", PROBES)
+def test_a_function_that_misses_a_file_by_a_computed_name_fails(client: Client, top: Path, probe: str) -> None:
+    failed = run(client, top, *probing_function(PROBES[probe]))
+    assert failed.wait(PATIENCE_S) is State.FAILED
+    assert "has looked for exclude.txt" in failed.reason
+    assert not (top / "out/hidden").exists()
+
+
+@pytest.mark.parametrize("code", ["Path('txt.enon'[::-1]).exists()", f"{HIDDEN}.write_text('')\n{HIDDEN}.unlink()"])
+def test_a_function_does_not_miss_absent_files_or_its_scratch(client: Client, top: Path, code: str) -> None:
+    assert notes(run(client, top, *probing_function(code))) == "[]"
+    assert not ran(completed(run(client, top)))
 
 
 def test_a_scratch_file_of_a_script_is_not_missed(client: Client, top: Path) -> None:

@@ -63,8 +63,9 @@ def test_a_step_can_still_make_a_folder_that_the_project_has(client: Client, top
 
 def test_a_folder_of_data_is_not_replaced_by_an_empty_one(client: Client, top: Path) -> None:
     write(top, {"word.py": "import os\nKIND = 'data'\nprint(os.path.exists(KIND.lower()))"})
-    completed(run(client, top, step("word", "$python word.py")))
-    assert outputs(top) == {"word": b"False\n"}
+    write(top, {"count.py": "import os\nKIND = 'data'\nprint(len(getattr(os, 'listdir')(KIND.lower())))"})
+    completed(run(client, top, step("word", "$python word.py"), step("count", "$python count.py")))
+    assert outputs(top) == {"word": b"True\n", "count": b"%d\n" % len([*(top / "data").iterdir()])}
 
 
 @needs_git

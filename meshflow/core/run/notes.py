@@ -152,6 +152,10 @@ WORDINGS = {
         "the work was repeated in your folder; check whether the task or another program has written them",
     ),
     Topic.MISSED_FILE: Wording("steps have not got files that the project has: ", "declare them in inputs="),
+    Topic.SUPPLIED_FILE: Wording(
+        "steps have run again with undeclared files that they had looked for: ",
+        "to run them only once, declare these files in inputs=",
+    ),
     Topic.SHELL_VARIABLE: Wording(
         "tasks have read variables that only the submitter's shell has: ",
         "pass them as arguments, read them at the top of the script, or set them for the nodes",

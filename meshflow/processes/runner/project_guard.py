@@ -161,6 +161,7 @@ class ProjectGuard:
         self._search_path = sys.path.copy()
         self._is_watching = True
         run_folders.check_own_disk = self._check_step
+        run_folders.names_beside_project = self._parent_names
         try:
             return body()
         except (Exception, NeedsProject):
@@ -168,6 +169,7 @@ class ProjectGuard:
             raise
         finally:
             run_folders.check_own_disk = None
+            run_folders.names_beside_project = ()
             self.end()
 
     def _check_step(self, used: Sequence[Dependency]) -> None:

@@ -1,0 +1,157 @@
+"""A step that looks in vain for a file of the project runs again with it, or fails and names it."""
+
+import os
+import shutil
+import subprocess
+import sys
+
+import pytest
+
+import meshflow
+from meshflow.protocol.records import State
+from meshflow.system import lookup_watch
+from meshflow.volumes.implicit_inputs import MAX_FILES
+from tests.patience import PATIENCE_S
+from tests.volumes.pipelines import ran
+from tests.volumes.test_implicit_inputs import notes, outputs, run, step
+from tests.volumes.test_project_scripts import completed, write
+
+pytestmark = pytest.mark.system
+
+FILES = {
+    "in/a.txt": "a\n",
+    "in/offset": "4\n",
+    "gain": "3\n",
+    "masks/a": "mask\n",
+    "masks/deep/b": "deep\n",
+    "data/raw": "raw\n",
+    "s1_part.dat": "part\n",
+    "parts.sh": 'cat "$1"_*.dat || true',
+    "tools/all.R": "for (f in list.files(pattern = '[.]R$')) source(f)",
+    "plugin.R": "cat('plugin')\n",
+    "../beside": "",
+}
+
+
+def computed(name):
+    """Shell code for a name that no reader of the code can know."""
+    return f"`echo {name[::-1]} | rev`"
+
+
+COMMANDS = {
+    "optional": f"cat {computed('gain')} 2>/dev/null || echo none",
+    "required": f"cat {computed('gain')}",
+    "beside_input": f"cat {computed('in/offset')} || true",
+    "folder": f"cat {computed('masks/deep/b')} || true",
+    "listed": f"ls {computed('masks')} || true",
+    "marker": f"test -d {computed('empty')} && echo yes || echo no",
+    "moved": f"cd {computed('masks')} && cat a",
+    "made": f"mkdir -p {computed('masks')}; cat {computed('masks/a')} || true",
+    "chain": f"cat {computed('gain')} && cat {computed('masks/a')}",
+    "with_outputs": f"cat {computed('data/raw')} || true",
+    "pattern": "sh parts.sh s1",
+    "python": f"{sys.executable} -c \"import os; print(os.path.lexists('niag'[::-1]))\"",
+}
+if shutil.which("Rscript"):
+    COMMANDS["r"] = "Rscript -e \"setwd('masks'); cat(readLines('a'))\""
+    COMMANDS["r_scripts"] = "Rscript tools/all.R"
+INPUT = "inputs=['in/a.txt']"
+WRITER = "ShellTask('clean', 'echo clean > data/clean', outputs=['data/clean'])()"
+
+
+@pytest.fixture(scope="module")
+def client():
+    with meshflow.local(2) as client:
+        yield client
+
+
+@pytest.fixture
+def top(tmp_path):
+    if not lookup_watch.is_supported(str(tmp_path)):
+        pytest.skip("this filesystem does not remember failed lookups")
+    write(tmp_path / "project", FILES)
+    (tmp_path / "project/empty").mkdir()
+    return tmp_path / "project"
+
+
+def failure(started):
+    assert started.wait(timeout=PATIENCE_S) is State.FAILED
+    return started.reason
+
+
+def test_commands_write_what_they_write_in_the_project(client, top):
+    expected = {name: subprocess.check_output(text, shell=True, cwd=top) for name, text in COMMANDS.items()}
+    steps = [step(name, text, INPUT if name == "beside_input" else "") for name, text in COMMANDS.items()]
+    said = notes(run(client, top, WRITER, *steps))
+    assert outputs(top) == expected
+    assert "optional (gain)" in said
+    assert "have not got" not in said
+
+
+def test_only_a_change_of_what_was_missed_repeats_the_step(client, top):
+    lines = step("file", COMMANDS["optional"]), step("folder", COMMANDS["listed"])
+    completed(run(client, top, *lines))
+    assert not ran(completed(run(client, top, *lines)))
+    write(top, {"gain": "5\n"})
+    assert ran(completed(run(client, top, *lines))) == {"file": 1}
+    write(top, {"masks/new": ""})
+    assert ran(completed(run(client, top, *lines))) == {"folder": 1}
+    assert outputs(top) == {"file": b"5\n", "folder": b"a\ndeep\nnew\n"}
+
+
+def test_words_of_the_code_and_files_of_other_rows_are_not_missed(client, top):
+    write(top, {f"rows/{at}.txt": "" for at in range(8)} | {"say.sh": "echo 'data' \"masks\" > /dev/null; echo 1"})
+    said = notes(
+        run(
+            client,
+            top,
+            "rows = find_files('rows/$n.txt')",
+            "ShellTask('row', 'sh say.sh > out/$n', inputs=['rows/$n.txt'], outputs=['out/$n']).map(rows)",
+        )
+    )
+    assert said == "[]"
+
+
+def test_a_large_folder_gives_single_files_but_no_listing(client, top):
+    write(top, {f"many/{at}": f"{at}" for at in range(MAX_FILES + 1)})
+    completed(run(client, top, step("one", f"cat {computed('many/999')} || true")))
+    assert outputs(top) == {"one": b"999"}
+    assert "looked for many/0" in failure(run(client, top, step("all", f"ls {computed('many')} || true")))
+    assert "all" not in outputs(top)
+
+
+def test_a_step_that_must_not_run_twice_fails_without_outputs(client, top, tmp_path):
+    command = f"echo ran >> {tmp_path}/ledger; {COMMANDS['optional']}"
+    assert "looked for gain" in failure(run(client, top, step("once", command, "at_most_once=True")))
+    assert (tmp_path / "ledger").read_text() == "ran\n"
+    assert not (top / "out/once").exists()
+
+
+def test_a_function_fails_for_what_its_program_has_missed(client, top):
+    lines = (
+        "import subprocess",
+        "@task(outputs=['out/f'])",
+        "def f():",
+        f"    open('out/f', 'w').write(subprocess.getoutput({COMMANDS['optional']!r}))",
+        "f()",
+    )
+    assert "looked for gain" in failure(run(client, top, *lines))
+
+
+def test_outputs_and_files_above_the_project_are_only_named(client, top):
+    write(top, {"data/clean": "old"})
+    steps = [step(name, f"cat {computed(key)} || true") for name, key in [("a", "data/clean"), ("b", "../beside")]]
+    said = notes(run(client, top, WRITER, *steps))
+    assert "a (data/clean)" in said
+    assert "b (../beside)" in said
+    assert outputs(top) == {"a": b"", "b": b""}
+
+
+def test_the_watch_reports_the_lookups_of_programs_and_not_its_owners(top):
+    paths = [f"{top}/{name}" for name in ("before", "asked", "own", "created", "untouched", "gain", "empty/x")]
+    assert not os.path.exists(paths[0])
+    with lookup_watch.LookupWatch(paths, str(top)) as watch:
+        subprocess.run("test -e asked; touch created; rm gain; rmdir empty", shell=True, cwd=top, check=True)
+        with lookup_watch.unwatched():
+            assert not any(map(os.path.exists, paths[1:3]))
+        assert watch.missed() == {f"{top}/asked"}
