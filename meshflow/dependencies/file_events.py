@@ -104,6 +104,8 @@ def on_pattern(recording: Recording, frame: FrameType | None, *arguments: object
 
 def on_listing(recording: Recording, frame: FrameType | None, path: object) -> None:
     """A folder is listed."""
+    if recording.is_in_step and frames.is_observed(frame):
+        _note_step_lookup(recording, path)
     if frames.is_observed(frame) and (absolute := _absolute(recording, "." if path is None else path)):
         standard = [each for _, each in zip(range(8), frames.stack(frame), strict=False)]
         own = next((index for index, each in enumerate(standard) if not frames.is_standard(each)), len(standard))

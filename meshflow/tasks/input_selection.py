@@ -213,19 +213,13 @@ class InputSelector:
         step._project_outputs = self._project_outputs
         computed = self._computed_in(top)
         spelled = computed.spelled(mentions, declared)
-        doubtful = {*computed.beside_project(mentions, declared)}
-        doubtful.update(computed.left_out_of_listings(mentions, use.inputs, required))
         asked = {*(present - settings), *filter(_is_file_name, names - present), *spelled.names}
         guesses = self._guesses(mentions, top, declared)
-        doubtful.update(computed.unclaimed(mentions.top_globs - guesses))
         hidden = self._hidden_files(top) - declared if mentions.uses_tools else set()
         endings = sorted(mentions.endings) if use.inputs else []
         templates = use.values.templates
         wanted = (*asked, *listed, *settings, *hidden, *guesses, *spelled.templates, *(patterns - {EVERYTHING}))
-        supplied = [*wanted, *(f"*{each}" for each in endings)]
-        maybe_missed = [] if step._trace else computed.maybe_missed(mentions, supplied, use.inputs)
-        if mentions.searches_top:  # No watch tells which names a listing has lacked.
-            doubtful.update(maybe_missed)
+        doubtful, maybe_missed = _doubts(computed, use, [*wanted, *(f"*{each}" for each in endings)], required)
         if not (wanted or endings or templates):
             step._take_wanted(unavailable=sorted(elsewhere | excess | doubtful), doubtful=maybe_missed)
             return
@@ -247,9 +241,14 @@ class InputSelector:
             columns=use.values.columns,
             for_rows=spelled.templates,
             doubtful=maybe_missed,
+            made=self._made_folders(top, mentions),
         )
         if unwatched := hidden | {name for name in present - settings if not _is_file_name(name)}:
             step._project_files = tuple(sorted(unwatched))
+
+    def _made_folders(self, top: str, mentions: Mentions) -> list[str]:
+        keys = filter(_is_key, mentions.made_folders | mentions.written)
+        return sorted(f"{key}/" for key in keys if key and self._is_folder(f"{top}/{key}"))
 
     def _add_reader(self, use: _Use, folder: str) -> None:
         for name in use.inputs | (use.mentions.names - use.mentions.written):
@@ -289,6 +288,18 @@ class InputSelector:
     def _is_for_outputs(self, pattern: Pattern) -> bool:
         """Their folder may not exist before the first run."""
         return not is_tree(pattern.text) and bool(self._outputs_for(pattern.text))
+
+
+def _doubts(
+    computed: ComputedNames, use: _Use, supplied: Collection[str], required: set[str]
+) -> tuple[set[str], list[str]]:
+    """The files that a step may lack: those of which no watch would tell, and those that it may test for."""
+    mentions = use.mentions
+    unnoticed = {*computed.beside_project(mentions, (use.inputs | use.outputs) - {ALL})}
+    unnoticed.update(computed.left_out_of_listings(mentions, use.inputs, required))
+    unnoticed.update(computed.unclaimed(mentions.top_globs.difference(supplied)))
+    tested = [] if use.step._trace else computed.maybe_missed(mentions, supplied, use.inputs)
+    return unnoticed.union(tested if mentions.searches_top else ()), tested
 
 
 def _is_key(path: str) -> bool:

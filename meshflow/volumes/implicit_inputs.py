@@ -16,7 +16,7 @@ from typing import NamedTuple
 from meshflow.dependencies.states import status_of
 from meshflow.protocol.dependencies import Kind
 from meshflow.volumes import listed_files
-from meshflow.volumes.keys import ALL, covering, format_keys, is_outside, is_tree
+from meshflow.volumes.keys import ALL, covering, format_keys, is_outside, is_tree, trees_of
 from meshflow.volumes.patterns import Pattern, escape, with_prefix
 from meshflow.volumes.storage import MissingFile, Storage
 
@@ -61,6 +61,8 @@ class Wanted(NamedTuple):
     """Texts for `Pattern` whose star it may fill with a part of the name of a declared file."""
     doubtful: tuple[str, ...] = ()
     """Files of the project that it may test for. They are named if its lookups cannot be watched."""
+    made: tuple[str, ...] = ()
+    """The folders of the project that it creates itself."""
 
     @property
     def needs_volume(self) -> bool:
@@ -90,6 +92,10 @@ class ImplicitInputs:
         self.keys: list[str] = []
         self.withheld = {*wanted.unavailable}
         self.doubtful = wanted.doubtful
+        self._absent: set[str] = set()
+        """The names that it asks for, and that the volume lacks."""
+        self._searched: set[str] = set()
+        """The folders of the patterns that it asks for, and that match nothing."""
         self._task = task
         self._wanted = wanted
         self._has_inputs = bool(inputs)
@@ -110,6 +116,18 @@ class ImplicitInputs:
         self._add_values(values)
         self.withheld.difference_update(self.keys, scripts, inputs)
         self.keys = [key for key in dict.fromkeys(self.keys) if key not in scripts]
+
+    @property
+    def folders_of_absent_files(self) -> set[str]:
+        """The folders in which it would find nothing anyway."""
+        return {tree for key in (*self._absent, *self._searched) for tree in trees_of(key)}
+
+    @property
+    def empty_folders(self) -> set[str]:
+        """Those of them that it can have without any effect on its listings, its copies and its own folders."""
+        folders = {tree for key in self._absent for tree in trees_of(key)}
+        in_use = {tree for tree in folders if tree in self._wanted.made or self.is_listed(tree.removesuffix("/"))}
+        return {tree for tree in folders if in_use.isdisjoint(covering(tree))}
 
     def _sidecars(self, inputs: Collection[str]) -> list[str]:
         """The names that the step may derive from those of its inputs."""
@@ -144,6 +162,7 @@ class ImplicitInputs:
         if not self._storage.exists(name):
             if not is_output:
                 self._storage.record(Kind.INPUTS, ALL + escape(name), "")
+                self._absent.add(name)
         elif is_output or self.is_listed(name) or is_too_large(self._storage, [name]):
             self.withheld.add(name)
         else:
@@ -214,6 +233,8 @@ class ImplicitInputs:
             return
         name = pattern.literals[0] if is_folder else ALL + pattern.text
         self._storage.record(Kind.INPUTS, name, "\n".join(sorted(found)))
+        if not found and not is_folder:
+            self._searched.add(pattern.top)
         self.withheld.update(filter(self.is_listed, keys))
         self.keys += [key for key in keys if key not in self.withheld]
 

@@ -9,7 +9,7 @@ Invariants:
 
 import os
 import posixpath
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from functools import lru_cache
 from itertools import islice
@@ -21,7 +21,7 @@ from meshflow.errors import MeshflowError
 from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.system import lookup_watch
 from meshflow.volumes import run_folders
-from meshflow.volumes.implicit_inputs import MAX_FILES, is_too_large
+from meshflow.volumes.implicit_inputs import MAX_FILES, ImplicitInputs, is_too_large
 from meshflow.volumes.keys import ALL, covering, format_keys, is_outside, is_scratch, is_tree, trees_of
 from meshflow.volumes.patterns import Pattern, escape
 from meshflow.volumes.storage import Storage
@@ -46,6 +46,16 @@ class StepInProject(NamedTuple):
     scratch: tuple[str, ...]
 
 
+class AttemptFiles(NamedTuple):
+    """What one attempt has."""
+
+    outputs: Collection[str]
+    partial_trees: Collection[str]
+    implicit: ImplicitInputs | None
+    supplied: Collection[str]
+    """The files and folders that earlier attempts have missed."""
+
+
 class Misses(NamedTuple):
     """What one attempt has missed."""
 
@@ -68,15 +78,14 @@ class Misses(NamedTuple):
 class MissedFiles:
     """For one attempt, which works in the folder `top`."""
 
-    def __init__(
-        self, step: StepInProject, storage: Storage, top: str, trees: Collection[str], supplied: Collection[str]
-    ) -> None:
-        """`trees` are its `partial_trees`. `supplied` are the files and folders that earlier attempts have missed."""
-        self._trees = trees
+    def __init__(self, step: StepInProject, storage: Storage, top: str, files: AttemptFiles) -> None:
         self._step = step
         self._storage = storage
         self._top = top
-        self._supplied = supplied
+        self._files = files
+        self._supplied = files.supplied
+        self._empty: list[str] = []
+        """The folders that it has only got so that its lookups there can be watched."""
         self._keys: dict[str, str] = {}
         """The watched keys, by their paths."""
         self._observed: set[str] | None = None
@@ -114,29 +123,62 @@ class MissedFiles:
     def _new_watch(self) -> lookup_watch.LookupWatch | None:
         if not lookup_watch.is_supported(self._top):
             return None
+        self._make_empty_folders()
         supplied = [*filter(is_tree, self._supplied)]
-        upper = sorted({*self._trees}.difference(supplied), key=lambda tree: (tree.count("/"), tree))
+        partial = {*self._files.partial_trees, *self._empty}.difference(supplied)
+        upper = sorted(partial, key=lambda tree: (tree.count("/"), tree))
         keys = [key for tree in ("", _PARENT, *upper[:_MAX_FOLDERS]) for key in self._usual_keys(tree)]
         keys += [key for tree in supplied for key in self._keys_in(tree)]
         self._keys = {self._path(key): key for key in keys}
-        for tree in ("", *supplied):
+        for tree in ("", *supplied, *self._empty):
             _reset_access_time(self._path(tree))
         return lookup_watch.LookupWatch(self._keys, os.path.dirname(self._top))
 
-    def find(self, own_outputs: Collection[str], is_listed: Callable[[str], bool]) -> Misses:
-        """After the step. `is_listed` tells the files that would change a listing of its declared files."""
-        keys = {*(self._observed or ()), *self._of_project(interim.failed_lookups())}
+    def _make_empty_folders(self) -> None:
+        """Otherwise, the lookup of a file that the project lacks too would count as a miss of its whole folder."""
+        trees = () if self._files.implicit is None else self._files.implicit.empty_folders
+        for tree in sorted(trees)[:_MAX_FOLDERS]:
+            parent = tree[: tree.rfind("/", 0, -1) + 1]
+            if tree in self._usual_keys(parent) and not self._is_output(tree):
+                with suppress(FileExistsError, FileNotFoundError):
+                    os.mkdir(self._path(tree))
+                    self._empty.append(tree)
+
+    def find(self, *, may_repeat: bool) -> Misses:
+        """After the step."""
+        implicit = self._files.implicit
+        reported = self._keys_of(interim.failed_lookups())
+        certain = {*self._of_project(reported), *self._missed_by_listings()}
+        observed = {*(self._observed or ())}.difference(() if implicit is None else implicit.folders_of_absent_files)
+        if not may_repeat:  # Python has told which file it wanted in such a folder.
+            observed.difference_update(tree for key in reported for tree in trees_of(key))
+        keys = self._still_missing(certain | observed)
+        keys.update(tree for tree in self._empty if _was_listed(self._path(tree)))
+        named = {key for key in keys if self._is_only_named(key)}
+        if not may_repeat:  # The project may lack the file that it wanted in a folder.
+            named.update(filter(is_tree, keys - certain))
+        return Misses(frozenset(keys - named), frozenset(named), self._observed is None or _was_listed(self._top))
+
+    def _missed_by_listings(self) -> Iterator[str]:
         for tree in filter(is_tree, self._supplied):
             if self._observed is None or _was_listed(self._path(tree)):
-                keys.update(self._keys_in(tree))
+                yield from self._keys_in(tree)
                 if self._has_outputs(tree):
                     observer.add(Dependency(Kind.UNKNOWN, f"it has listed {tree}"))
-        if keys:
-            written = {each for path in interim.step_writes() for each in covering(path.removeprefix(f"{self._top}/"))}
-            keys = {key for key in keys.difference(written, self._supplied) if not os.path.lexists(self._path(key))}
-            keys = {key for key in keys if not any(each in own_outputs for each in covering(key))}
-        named = {key for key in keys if is_outside(key) or _is_hidden(key) or self._is_output(key) or is_listed(key)}
-        return Misses(frozenset(keys - named), frozenset(named), self._observed is None or _was_listed(self._top))
+
+    def _still_missing(self, keys: set[str]) -> set[str]:
+        """Without those that the step has got or written, even if it has removed them."""
+        if not keys:
+            return keys
+        written = {each for key in self._keys_of(interim.step_writes()) for each in covering(key)}
+        keys = {key for key in keys.difference(written, self._supplied) if not os.path.lexists(self._path(key))}
+        return {key for key in keys if not any(each in self._files.outputs for each in covering(key))}
+
+    def _is_only_named(self, key: str) -> bool:
+        """The exceptions of invariant 1."""
+        implicit = self._files.implicit
+        is_listed = implicit is not None and implicit.is_listed(key.removesuffix("/"))
+        return is_listed or is_outside(key) or _is_hidden(key) or self._is_output(key)
 
     def supplement(self, needed: Collection[str]) -> frozenset[str] | None:
         """All that the next attempt must get. None: nothing is needed, or too much, or an environment, of which a copy
@@ -172,8 +214,11 @@ class MissedFiles:
         path = self._path(tree)
         return lookup_watch.is_present(path) and os.path.isdir(path) and not os.path.islink(path)
 
-    def _of_project(self, paths: Iterable[str]) -> Iterator[str]:
-        for key in {path.removeprefix(f"{self._top}/") for path in paths if path.startswith(f"{self._top}/")}:
+    def _keys_of(self, paths: Iterable[str]) -> set[str]:
+        return {path.removeprefix(f"{self._top}/") for path in paths if path.startswith(f"{self._top}/")}
+
+    def _of_project(self, keys: Iterable[str]) -> Iterator[str]:
+        for key in keys:
             parent, name = posixpath.split(key)
             if is_scratch(key, self._step.scratch):
                 continue

@@ -284,10 +284,11 @@ class Staging:
     def _stage_supplied(self, declared: Collection[str], folder: str) -> None:
         if self.in_project is None:
             return
-        from meshflow.volumes.missed_files import MissedFiles, partial_trees  # Few steps need it.
+        from meshflow.volumes.missed_files import AttemptFiles, MissedFiles, partial_trees  # Few steps need it.
 
         trees = partial_trees([*self._external_inputs, *self.supplied], declared)
-        self._missed_files = MissedFiles(self.in_project, self.storage, folder, trees, self.supplied)
+        files = AttemptFiles(self._declared_outputs, trees, self._found, self.supplied)
+        self._missed_files = MissedFiles(self.in_project, self.storage, folder, files)
         self._missed_files.record_supplied()
         for key in sorted(self.supplied):
             if is_tree(key):
@@ -305,7 +306,7 @@ class Staging:
         hint = ""
         if self._missed_files is not None and not isinstance(failure, StopTask):
             with suppress(MeshflowError):
-                misses = self._missed_files.find(self._declared_outputs, self._is_listed)
+                misses = self._missed_files.find(may_repeat=self.may_repeat)
                 if self.may_repeat and (supplement := self._missed_files.supplement(misses.needed)):
                     return supplement
                 hint = misses.message(self._task)
@@ -320,7 +321,7 @@ class Staging:
         if self._missed_files is None:
             observed = self._missed_on_volume(folder)
         else:
-            misses = self._missed_files.find(self._declared_outputs, self._is_listed)
+            misses = self._missed_files.find(may_repeat=self.may_repeat)
             if self.may_repeat and (supplement := self._missed_files.supplement(misses.needed)):
                 return supplement
             if misses.needed:
@@ -332,9 +333,6 @@ class Staging:
         if missed := {key for key in missed | observed if not os.path.lexists(f"{folder}/{key}")}:
             remarks.tell(Topic.MISSED_FILE, self._task, format_keys(missed, 3))
         return None
-
-    def _is_listed(self, key: str) -> bool:
-        return self._found is not None and self._found.is_listed(key)
 
     def _missed_on_volume(self, folder: str) -> set[str]:
         """The files of a folder other than the project that Python or a trace saw the step miss."""

@@ -112,6 +112,18 @@ def test_words_of_the_code_and_files_of_other_rows_are_not_missed(client, top):
     assert said == "[]"
 
 
+def test_a_file_that_the_project_lacks_too_is_no_miss_of_its_folder(client, top):
+    steps = step("name", "cat masks/none.txt || true"), step("glob", "cat masks/*.txt || true")
+    function = (
+        "@task(outputs=['out/f'])",
+        "def f():",
+        "    Path('out/f').write_text(str(Path('x/sksam'[::-1]).exists()))",
+    )
+    assert notes(run(client, top, *steps, *function, "f()")) == "[]"
+    completed(run(client, top, step("both", f"cat masks/none.txt {computed('masks/a')} || true")))
+    assert outputs(top) == {"name": b"", "glob": b"", "f": b"False", "both": b"mask\n"}
+
+
 def test_a_large_folder_gives_single_files_but_no_listing(client, top):
     write(top, {f"many/{at}": f"{at}" for at in range(MAX_FILES + 1)})
     completed(run(client, top, step("one", f"cat {computed('many/999')} || true")))

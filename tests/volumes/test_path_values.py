@@ -7,6 +7,8 @@ import pytest
 
 import meshflow
 from meshflow.client.client import Client
+from meshflow.protocol.records import State
+from tests.patience import PATIENCE_S
 from tests.volumes.pipelines import ran
 from tests.volumes.test_implicit_inputs import notes, outputs, run
 from tests.volumes.test_project_scripts import completed, write
@@ -105,16 +107,17 @@ def test_a_value_brings_no_output_of_another_step(client: Client, top: Path) -> 
     steps = [mapped("file", "cat $mask || true", "after=made"), mapped("folder", "ls $ref || true", "after=made")]
     told = notes(run(client, top, ROWS, make, *steps))
     assert "file (ref/new)" in told
-    assert "folder (ref/)" in told
-    assert outputs(top) == {"file_a": b"", "folder_a": b""}
+    assert "folder (ref/new)" in told
+    assert outputs(top) == {"file_a": b"", "folder_a": b"cal.txt\n"}
 
 
 def test_a_row_does_not_get_the_inputs_of_other_rows_from_a_list(client: Client, top: Path) -> None:
     write(top, {"raw/a": "", "raw/data": ""})
     lines = ["@task(inputs=['raw/$sample'], outputs={'out': 'out/$sample'})", "def look(out, every):"]
     lines += ["    Path(out).write_text(str(sum(Path(each).exists() for each in every)))"]
-    assert "look (raw/" in notes(run(client, top, ROWS, *lines, "look.map(rows, every=['raw/a', 'raw/data'])"))
-    assert outputs(top) == {"a": b"1", "data": b"1"}
+    failed = run(client, top, ROWS, *lines, "look.map(rows, every=['raw/a', 'raw/data'])")
+    assert failed.wait(PATIENCE_S) is State.FAILED
+    assert "has looked for raw/" in failed.reason
 
 
 def test_a_label_and_a_scratch_file_bring_nothing_from_the_project(client: Client, top: Path) -> None:
