@@ -135,7 +135,8 @@ def cached_end(
 ) -> AttemptEnd:
     """That of a step whose receipt holds and has its result. `used` is what was read to find it."""
     assert found.result is not None
-    if missed := {*receipt.withheld} - {file.key for files in found.result.outputs.values() for file in files}:
+    made = {file.key for files in found.result.outputs.values() for file in files}
+    if missed := receipt.not_supplied(found.receipt) - made:
         remarks.tell(Topic.MISSED_FILE, step.name, format_keys(missed, 3))
     value = dump_data(step.result_with(data, found.result.values, found.result.outputs))
     record = encode_record([*dict.fromkeys([*receipt.dependencies(found.receipt), *used])])

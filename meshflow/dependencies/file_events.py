@@ -65,6 +65,8 @@ def on_open(recording: Recording, frame: FrameType | None, path: object, mode: o
 def on_change(recording: Recording, frame: FrameType | None, path: object, *others: object) -> None:
     """A file or folder is removed, made or truncated."""
     is_relative_to_fd = len(others) > 0 and others[-1] not in (None, -1) and not os.path.isabs(str(path))
+    if recording.is_in_step and not is_relative_to_fd and frames.is_observed(frame):
+        _note_step_lookup(recording, path, is_written=True)
     if not is_relative_to_fd and frames.is_observed(frame) and (absolute := _absolute(recording, path)):
         recording.add_write(absolute)
 

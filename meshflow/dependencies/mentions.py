@@ -86,6 +86,9 @@ class Mentions:
     """The texts in its lists and large tables. As in a configuration file, they may be the files of many steps."""
     written: set[str] = field(default_factory=set)
     made_folders: set[str] = field(default_factory=set)
+    removed: set[str] = field(default_factory=set)
+    entered: set[str] = field(default_factory=set)
+    """The subfolders to which its commands change."""
     words: set[str] = field(default_factory=set)
     """The names of programs, long options and packages, among other words."""
     subcommands: set[str] = field(default_factory=set)
@@ -123,6 +126,7 @@ class Mentions:
         self.listed |= other.listed
         self.written |= other.written
         self.made_folders |= other.made_folders
+        self.removed |= other.removed
         self.words |= other.words
         self.subcommands |= other.subcommands
         self.inline_python |= other.inline_python
@@ -263,10 +267,14 @@ class CommandMentions:
             self.found.subcommands.add(rest[0])
         if name in ("cd", "pushd") and operands:
             self._folders.append(operands[0])
+            if not _COMPUTED.search(operands[0]) and (entered := _normalized(operands[0])):
+                self.found.entered.add(entered)
         if name == "mkdir":
             for word in operands:
                 self._add_written(word)
                 self.found.made_folders.update(self._located(word))
+        if name in ("rm", "rmdir"):
+            self.found.removed.update(path for word in operands for path in self._located(word))
         if name in _NON_READING:
             return
         self.found.calls.add((program, *rest))

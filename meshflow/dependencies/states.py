@@ -12,7 +12,7 @@ from meshflow.hashes import blake2b
 from meshflow.interpreter import byte_code
 from meshflow.protocol.dependencies import ABSENT, DIGITS, FILE, FOLDER
 from meshflow.sources import shared_libraries
-from meshflow.system import file_times
+from meshflow.system import file_times, lookup_watch
 
 SMALL_BYTES = 1024 * 1024
 """Larger files are known by their size and time."""
@@ -32,6 +32,8 @@ status, access, _read_link = os.stat, os.access, os.readlink
 def status_of(path: str) -> os.stat_result | None:
     """None: there is nothing at this path."""
     try:
+        if lookup_watch.active is not None and lookup_watch.active.is_untouched(path):
+            return None
         return status(path)
     except (OSError, ValueError):
         return None

@@ -179,6 +179,10 @@ class NotebookTask(Step):
         is_in_project = bool(self._submitted_notebook) and self._submitted_scripts().project == current_folder()
         return is_in_project and self._workspace is None
 
+    @property
+    def _start_tree(self) -> str:
+        return self._start_folder and f"{self._start_folder}/"
+
     def _add_own_mentions(self, mentions: "Mentions") -> None:
         if isinstance(self._params, dict):
             for value in self._params.values():

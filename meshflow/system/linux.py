@@ -63,11 +63,11 @@ def pidfd_open(pid: int) -> int:
     return _pidfd_open()(pid, 0)
 
 
-def cached_lookup(path: bytes) -> int:
+def cached_lookup(path: str) -> int:
     """What the kernel's cache of directory entries says of an absolute path: 0 if it exists, `ENOENT` if it does not,
     and `EAGAIN` if that is not known. Any other error number means that the cache cannot be asked."""
     try:
-        os.close(_openat2()(_AT_FDCWD, path, _OPEN_IF_CACHED, len(_OPEN_IF_CACHED)))
+        os.close(_openat2()(_AT_FDCWD, os.fsencode(path), _OPEN_IF_CACHED, len(_OPEN_IF_CACHED)))
     except OSError as problem:
         return problem.errno or errno.ENOSYS
     return 0

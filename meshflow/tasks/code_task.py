@@ -22,6 +22,7 @@ from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import MultiTaskData
+from meshflow.tasks import plot_settings
 from meshflow.tasks.executor import StepExecutor
 from meshflow.tasks.options import StepOptions
 from meshflow.tasks.step import Step
@@ -137,6 +138,7 @@ class FunctionTask(Step):
             self._staged(data, store, files) as (folder, log),
             chdir(folder) if folder else nullcontext(),
             printing_to(log),
+            plot_settings.applied_from(folder),
         ):
             value = self._call_function(func, bound)
         if self._arg is not None:

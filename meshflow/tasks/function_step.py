@@ -12,6 +12,7 @@ from meshflow.models.job_options import TaskVariables
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import RETURNED, MultiTaskData
+from meshflow.tasks import plot_settings
 from meshflow.tasks.options import StepOptions
 from meshflow.tasks.returned_paths import moved_paths
 from meshflow.tasks.signatures import (
@@ -114,6 +115,7 @@ class FunctionStep(Step):
             self._staged(data, store, files) as (folder, log),
             chdir(folder) if folder else nullcontext(),
             printing_to(log),
+            plot_settings.applied_from(folder),
         ):
             action = action_of(self.name, self._function(*bound.args, **bound.kwargs, **injected))
         returned = action.data[RETURNED]

@@ -142,6 +142,7 @@ class InputSelector:
         scripts = {key: self._of_script(copy, key, modules) for key in keys}
         for each in scripts.values():
             found.update(each)
+            found.guesses.update(_searches_from(found.entered, each))
         for key in self._listed_scripts(found.patterns):
             found.update(self._of_script(self._projects[0], key, modules))
         add_makefiles(found, self._projects[0])
@@ -197,7 +198,7 @@ class InputSelector:
         names = {*filter(_is_key, mentions.names - mentions.written - declared)}
         names = {name for name in names if not self._environments.above(top, name)}  # A copy would lack its packages.
         self._select_environments(use, top, declared)
-        settings = settings_files.settings_of(mentions) - declared
+        settings = (settings_files.settings_of(mentions) | settings_files.root_markers(mentions, top)) - declared
         present = {name for name in names | settings if self._is_file(f"{top}/{name}")}
         others = [folder for folder in self._projects if folder != top]
         elsewhere = {x for x in (names | settings) - present for folder in others if self._is_file(f"{folder}/{x}")}
@@ -220,8 +221,9 @@ class InputSelector:
         templates = use.values.templates
         wanted = (*asked, *listed, *settings, *hidden, *guesses, *spelled.templates, *(patterns - {EVERYTHING}))
         doubtful, maybe_missed = _doubts(computed, use, [*wanted, *(f"*{each}" for each in endings)], required)
+        own = self._own_names(top, use)
         if not (wanted or endings or templates):
-            step._take_wanted(unavailable=sorted(elsewhere | excess | doubtful), doubtful=maybe_missed)
+            step._take_wanted(unavailable=sorted(elsewhere | excess | doubtful), doubtful=maybe_missed, own=own)
             return
         unusable = settings_files.unusable(top, settings)
         sidecar_outputs = {text for text in self._outputs if endings and text.endswith((*endings, "/", "}"))}
@@ -241,14 +243,16 @@ class InputSelector:
             columns=use.values.columns,
             for_rows=spelled.templates,
             doubtful=maybe_missed,
-            made=self._made_folders(top, mentions),
+            own=own,
         )
         if unwatched := hidden | {name for name in present - settings if not _is_file_name(name)}:
             step._project_files = tuple(sorted(unwatched))
 
-    def _made_folders(self, top: str, mentions: Mentions) -> list[str]:
-        keys = filter(_is_key, mentions.made_folders | mentions.written)
-        return sorted(f"{key}/" for key in keys if key and self._is_folder(f"{top}/{key}"))
+    def _own_names(self, top: str, use: _Use) -> list[str]:
+        """For `Wanted.own`."""
+        keys = {*filter(_is_key, use.mentions.made_folders | use.mentions.written | use.mentions.removed)} - {"", "."}
+        files = [key for key in keys if self._is_file(f"{top}/{key}") and not self._is_declared(escape(key))]
+        return sorted([*files, *(f"{key}/" for key in keys if self._is_folder(f"{top}/{key}"))])
 
     def _add_reader(self, use: _Use, folder: str) -> None:
         for name in use.inputs | (use.mentions.names - use.mentions.written):
@@ -300,6 +304,11 @@ def _doubts(
     unnoticed.update(computed.unclaimed(mentions.top_globs.difference(supplied)))
     tested = [] if use.step._trace else computed.maybe_missed(mentions, supplied, use.inputs)
     return unnoticed.union(tested if mentions.searches_top else ()), tested
+
+
+def _searches_from(folders: Iterable[str], script: Mentions) -> set[str]:
+    """What a script searches or lists, if a command starts it in one of these folders."""
+    return {f"{folder}/{text}" for folder in folders for text in script.patterns | script.top_globs}
 
 
 def _is_key(path: str) -> bool:

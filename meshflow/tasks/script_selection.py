@@ -80,12 +80,15 @@ def with_scripts(
     selections = selector.select_all(tasks, steps, arguments)
     if not stored:
         code = _extended(code, {(each.project, key) for _, each in selections for key in each.keys})
-    for step, (project, keys, _) in selections:
+    for step, (project, keys, named) in selections:
         vars(step).pop("_scripts", None)  # The step of a `Dag` may have been submitted before.
+        vars(step).pop("_named_scripts", None)
         if keys and code.snapshot is not None and project in code.snapshot.roots:
             root = code.snapshot.roots.index(project)
             if sent := [key for key in keys if f"{root}/{key}" in code.snapshot.paths]:
                 step._take_scripts((project, root, tuple(sorted(sent))), selector.copy_of(project))
+                if step.has_files and step._job_role == "command":
+                    step._named_scripts = tuple(sorted(named.intersection(sent)))
     own = project_folder(next(iter(workflow.functions), None))
     inputs = InputSelector(_enclosing(_project_of(workflow), [own, current_folder()]) or [own], selector.copy_of)
     inputs.select_all(steps, arguments, other_outputs)

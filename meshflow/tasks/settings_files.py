@@ -1,5 +1,6 @@
 """The files that tools look for in the working directory, although no command names them."""
 
+import glob
 import os
 import re
 from collections.abc import Collection
@@ -26,6 +27,7 @@ _OF_TOOLS = (
     _Tools(("make",), ("Makefile",)),
     _Tools(("quarto",), ("_quarto.yml",)),
 )
+_ROOT_FINDERS = ("here", "rprojroot")
 _BUILDERS = ("uv", "poetry", "pdm", "hatch")
 """These install the package of the project before they run a command."""
 
@@ -45,6 +47,12 @@ def add_profile(mentions: Mentions, folder: str) -> None:
     """Add what the `.Rprofile` of a project mentions, if the step runs R."""
     if _R_PROFILE in settings_of(mentions) and not unusable(folder, [_R_PROFILE]):
         mentions.add_text(read_text(f"{folder}/{_R_PROFILE}"))
+
+
+def root_markers(mentions: Mentions, folder: str) -> set[str]:
+    """The files by which R finds the top of a project."""
+    is_searching = _R_PROFILE in settings_of(mentions) and not mentions.words.isdisjoint(_ROOT_FINDERS)
+    return {*glob.glob("*.Rproj", root_dir=folder)} if is_searching else set()
 
 
 def package_folders(mentions: Mentions) -> set[str]:

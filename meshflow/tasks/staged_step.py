@@ -11,6 +11,7 @@ from meshflow.errors import UsageError
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.task_data import MultiTaskData, TaskData
 from meshflow.protocol.outcomes import Topic
+from meshflow.system import lookup_watch
 from meshflow.tasks.file_names import EmptyValue, FileName
 from meshflow.tasks.output_marks import (
     OptionalInputs,
@@ -33,8 +34,8 @@ if TYPE_CHECKING:
     from meshflow.tasks.project_environments import ProjectEnvironments
     from meshflow.tasks.step_scripts import StepScripts
     from meshflow.volumes.implicit_inputs import ImplicitInputs
-    from meshflow.volumes.missed_files import StepInProject
     from meshflow.volumes.path_values import Lookup
+    from meshflow.volumes.project_names import StepInProject
     from meshflow.volumes.staging import Staging
 
 T = TypeVar("T")
@@ -60,6 +61,8 @@ class StagedStep(CallableStep):
     """For each of these steps with a log: its `_written`, of which the log is the last."""
     _scripts: tuple[str, int, tuple[str, ...]] | None = None
     """The fields of `StepScripts`; None: no script was submitted for the step."""
+    _named_scripts: tuple[str, ...] = ()
+    """Those of them that each attempt uses, whatever its values are."""
     _wanted: tuple[tuple[str, ...], ...] = ()
     """The fields of `Wanted`; empty: its code asks for no undeclared file."""
     _project_files: tuple[str, ...] = ()
@@ -83,6 +86,11 @@ class StagedStep(CallableStep):
     def _may_start_in_subfolder(self) -> bool:
         """Whether `_choose_start_folder` decides where it starts, even if it has no files."""
         return False
+
+    @property
+    def _start_tree(self) -> str:
+        """The subfolder of its working directory in which its code starts; empty: the top."""
+        return ""
 
     def _take_wanted(self, **fields: Sequence[str]) -> None:
         """Called at the submission, with fields of `Wanted`."""
@@ -326,7 +334,7 @@ class StagedStep(CallableStep):
     def _in_project(self, store: DataStoreDocument) -> "StepInProject | None":
         if self._project_outputs is None:
             return None
-        from meshflow.volumes.missed_files import StepInProject  # Few steps need it.
+        from meshflow.volumes.project_names import StepInProject  # Few steps need it.
 
         inputs = tuple(name.text for name in self._inputs if not name.is_one_placeholder)
         scratch = tuple(pattern for pattern in self._scratch if pattern != "*")
@@ -358,6 +366,7 @@ class StagedStep(CallableStep):
         staging.owned = self._owned_trees(files)
         staging.find_implicit = self._implicit_search(files, data, store)
         staging.in_project = self._in_project(store)
+        staging.start_tree = self._start_tree
         staging.supplied = supplied
         staging.may_repeat = may_repeat
         environments = self._used_environments
@@ -382,4 +391,7 @@ class StagedStep(CallableStep):
         """The folders of the inputs that are links in its new working folder."""
         from meshflow.volumes.working_folder import linked_folders  # Few steps need it.
 
-        return [] if staged is None or self._copy_inputs else linked_folders(staged)
+        if staged is None or self._copy_inputs:
+            return []
+        with lookup_watch.unwatched():
+            return linked_folders(staged)

@@ -65,6 +65,7 @@ _NOT_FINGERPRINTED = (
         "_is_behind_group",
         "_chosen",
         "_scripts",
+        "_named_scripts",
         "_wanted",
         "_project_outputs",
         "_environments",

@@ -27,7 +27,7 @@ from meshflow.ids import short_digest
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.task_data import MultiTaskData
 from meshflow.pickling import random_streams
-from meshflow.protocol.dependencies import Dependency, Kind
+from meshflow.protocol.dependencies import ABSENT, Dependency, Kind
 from meshflow.tasks.step import Step, value_label
 from meshflow.volumes import run_folders
 from meshflow.volumes.checksums import FileState
@@ -115,9 +115,9 @@ class StepReceipt:
         if any(not each.seed for each in random_streams.code_streams):  # Replicates differ.
             own["its stream of random numbers"] = random_streams.identity()
         inputs = staging.input_files(files.inputs, {} if self._stored is None else self._stored.inputs)
-        self.withheld = staging.withheld
-        """The files of the project that the step asks for and does not get."""
+        self._withheld = staging.withheld
         self._declared_scripts = staging.declared_scripts
+        self._named_scripts = step._named_scripts
         self._reach = step._command_reach()
         self._whole = Receipt({**parts, **own}, inputs, places=places)
         self.now = self._narrowed(self._whole)
@@ -194,11 +194,27 @@ class StepReceipt:
     def to_check(self, receipt: Receipt, view: View) -> tuple[list[Dependency], View]:
         """What a receipt depends on besides its key, and how to look at it."""
         used = [*self._moved(receipt)]
+        used += self._new_scripts(used)
         if run_folders.active and self.storage.is_served:
             view = run_folders.active.view(view, self.storage.home_folder, used)
         if self._scripts:
             used, view = self._scripts.as_submitted(used, view)
         return [*used, *receipt.versions], view
+
+    def _new_scripts(self, used: Sequence[Dependency]) -> list[Dependency]:
+        """An optional script or module that the attempt has not used did not exist yet."""
+        if not self._scripts or not self._named_scripts:
+            return []
+        known = {self._scripts.in_snapshot(each).name for each in (*used, *self._declared_scripts)}
+        names = [f"{self._scripts.root}/{key}" for key in self._named_scripts if key not in self.now.inputs]
+        return [Dependency(Kind.READ, name, ABSENT) for name in names if name not in known]
+
+    def not_supplied(self, receipt: Receipt) -> set[str]:
+        """The files of the project that the step asks for, and that the attempt with this receipt did not get."""
+        if not self._withheld:
+            return set()
+        read = {each.name for each in self._moved(receipt) if each.kind is Kind.READ}
+        return {key for key in self._withheld if f"{self.storage.home_folder}/{key}" not in read}
 
     def _dispensable(self, key: str, file: File) -> list[str]:
         """The declared names of an output that is temporary, or was never seen."""

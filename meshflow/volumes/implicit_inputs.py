@@ -61,8 +61,8 @@ class Wanted(NamedTuple):
     """Texts for `Pattern` whose star it may fill with a part of the name of a declared file."""
     doubtful: tuple[str, ...] = ()
     """Files of the project that it may test for. They are named if its lookups cannot be watched."""
-    made: tuple[str, ...] = ()
-    """The folders of the project that it creates itself."""
+    own: tuple[str, ...] = ()
+    """The files and folders of the project whose names it creates or removes itself."""
 
     @property
     def needs_volume(self) -> bool:
@@ -92,6 +92,11 @@ class ImplicitInputs:
         self.keys: list[str] = []
         self.withheld = {*wanted.unavailable}
         self.doubtful = wanted.doubtful
+        self.own = wanted.own
+        self.ambiguous: dict[Pattern, list[str]] = {}
+        """The files that are only withheld because their pattern may mean files that the step makes."""
+        self.listed_folders: list[str] = []
+        """Those of which it gets all files."""
         self._absent: set[str] = set()
         """The names that it asks for, and that the volume lacks."""
         self._searched: set[str] = set()
@@ -126,7 +131,7 @@ class ImplicitInputs:
     def empty_folders(self) -> set[str]:
         """Those of them that it can have without any effect on its listings, its copies and its own folders."""
         folders = {tree for key in self._absent for tree in trees_of(key)}
-        in_use = {tree for tree in folders if tree in self._wanted.made or self.is_listed(tree.removesuffix("/"))}
+        in_use = {tree for tree in folders if tree in self.own or self.is_listed(tree.removesuffix("/"))}
         return {tree for tree in folders if in_use.isdisjoint(covering(tree))}
 
     def _sidecars(self, inputs: Collection[str]) -> list[str]:
@@ -228,12 +233,16 @@ class ImplicitInputs:
                 is_host_fault=False,
             )
         may_mean_own_files = self._has_inputs and not pattern.top  # As in `unzip a.zip; cat *.csv`.
+        if may_mean_own_files and not problem:
+            self.ambiguous[pattern] = keys
         if problem or may_mean_own_files:
             self.withheld.update(keys[:MAX_FILES])
             return
         name = pattern.literals[0] if is_folder else ALL + pattern.text
         self._storage.record(Kind.INPUTS, name, "\n".join(sorted(found)))
-        if not found and not is_folder:
+        if is_folder:
+            self.listed_folders.append(name)
+        elif not found:
             self._searched.add(pattern.top)
         self.withheld.update(filter(self.is_listed, keys))
         self.keys += [key for key in keys if key not in self.withheld]

@@ -61,7 +61,8 @@ from meshflow.volumes.working_folder import Layout, WorkingFolder, retain_on_fai
 
 if TYPE_CHECKING:
     from meshflow.volumes.implicit_inputs import ImplicitInputs
-    from meshflow.volumes.missed_files import MissedFiles, StepInProject
+    from meshflow.volumes.missed_files import MissedFiles
+    from meshflow.volumes.project_names import StepInProject
 
 _log = logging.getLogger(__name__)
 
@@ -138,6 +139,7 @@ class Staging:
     supplied: Collection[str] = ()
     """The files and folders that earlier attempts have missed."""
     may_repeat = False
+    start_tree = ""
 
     def __init__(
         self,
@@ -286,8 +288,9 @@ class Staging:
             return
         from meshflow.volumes.missed_files import AttemptFiles, MissedFiles, partial_trees  # Few steps need it.
 
-        trees = partial_trees([*self._external_inputs, *self.supplied], declared)
-        files = AttemptFiles(self._declared_outputs, trees, self._found, self.supplied)
+        self._make_folders(self.start_tree)
+        trees = partial_trees([*self._external_inputs, *self.supplied, self.start_tree], declared)
+        files = AttemptFiles(self._inputs, self._declared_outputs, trees, self._found, self.supplied)
         self._missed_files = MissedFiles(self.in_project, self.storage, folder, files)
         self._missed_files.record_supplied()
         for key in sorted(self.supplied):
@@ -306,11 +309,11 @@ class Staging:
         hint = ""
         if self._missed_files is not None and not isinstance(failure, StopTask):
             with suppress(MeshflowError):
-                misses = self._missed_files.find(may_repeat=self.may_repeat)
-                if self.may_repeat and (supplement := self._missed_files.supplement(misses.needed)):
+                misses = self._missed_files.find()
+                if self.may_repeat and (supplement := self._missed_files.supplement(misses.wanted)):
                     return supplement
                 hint = misses.message(self._task)
-        problems = self._save_report(report, folder), self._changed_link(), self._undeclared(failure, folder) or hint
+        problems = self._save_report(report, folder), self._changed_link(), hint or self._undeclared(failure, folder)
         for problem in filter(None, problems):
             failure.add_note(problem)
         return None
@@ -321,8 +324,8 @@ class Staging:
         if self._missed_files is None:
             observed = self._missed_on_volume(folder)
         else:
-            misses = self._missed_files.find(may_repeat=self.may_repeat)
-            if self.may_repeat and (supplement := self._missed_files.supplement(misses.needed)):
+            misses = self._missed_files.find()
+            if self.may_repeat and (supplement := self._missed_files.supplement(misses.wanted)):
                 return supplement
             if misses.needed:
                 raise MissingFile(misses.message(self._task), is_host_fault=False)

@@ -1,5 +1,6 @@
 """A step that looks in vain for a file of the project runs again with it, or fails and names it."""
 
+import json
 import os
 import shutil
 import subprocess
@@ -8,13 +9,15 @@ import sys
 import pytest
 
 import meshflow
+from meshflow.dependencies import states
 from meshflow.protocol.records import State
 from meshflow.system import lookup_watch
 from meshflow.volumes.implicit_inputs import MAX_FILES
+from meshflow.volumes.project_names import FEW_NAMES
 from tests.patience import PATIENCE_S
 from tests.volumes.pipelines import ran
 from tests.volumes.test_implicit_inputs import notes, outputs, run, step
-from tests.volumes.test_project_scripts import completed, write
+from tests.volumes.test_project_scripts import CELL, NOTEBOOK, completed, write
 
 pytestmark = pytest.mark.system
 
@@ -28,6 +31,10 @@ FILES = {
     "s1_part.dat": "part\n",
     "parts.sh": 'cat "$1"_*.dat || true',
     "tools/all.R": "for (f in list.files(pattern = '[.]R$')) source(f)",
+    "tools/here.sh": "cat *.cal || true",
+    "tools/a.cal": "cal\n",
+    "runs/one/a": "",
+    **{f"in/c{at}.dat": f"{at}" for at in range(1, 9)},
     "plugin.R": "cat('plugin')\n",
     "../beside": "",
 }
@@ -49,6 +56,9 @@ COMMANDS = {
     "made": f"mkdir -p {computed('masks')}; cat {computed('masks/a')} || true",
     "chain": f"cat {computed('gain')} && cat {computed('masks/a')}",
     "with_outputs": f"cat {computed('data/raw')} || true",
+    "series": "p=in/c; for at in 1 2 3 4 5 6 7 8; do cat $p$at.dat || exit; done",
+    "subfolder": "cd tools && sh here.sh",
+    "runs": "ls runs",
     "pattern": "sh parts.sh s1",
     "python": f"{sys.executable} -c \"import os; print(os.path.lexists('niag'[::-1]))\"",
 }
@@ -71,6 +81,7 @@ def top(tmp_path):
         pytest.skip("this filesystem does not remember failed lookups")
     write(tmp_path / "project", FILES)
     (tmp_path / "project/empty").mkdir()
+    (tmp_path / "project/runs/two").mkdir()
     return tmp_path / "project"
 
 
@@ -81,7 +92,9 @@ def failure(started):
 
 def test_commands_write_what_they_write_in_the_project(client, top):
     expected = {name: subprocess.check_output(text, shell=True, cwd=top) for name, text in COMMANDS.items()}
-    steps = [step(name, text, INPUT if name == "beside_input" else "") for name, text in COMMANDS.items()]
+    steps = [
+        step(name, text.replace("$", "$$"), INPUT if name == "beside_input" else "") for name, text in COMMANDS.items()
+    ]
     said = notes(run(client, top, WRITER, *steps))
     assert outputs(top) == expected
     assert "optional (gain)" in said
@@ -97,6 +110,24 @@ def test_only_a_change_of_what_was_missed_repeats_the_step(client, top):
     write(top, {"masks/new": ""})
     assert ran(completed(run(client, top, *lines))) == {"folder": 1}
     assert outputs(top) == {"file": b"5\n", "folder": b"a\ndeep\nnew\n"}
+
+
+def test_a_new_optional_script_or_file_repeats_the_step(client, top):
+    write(top, {"own.sh": "test -f local.sh && . ./local.sh; echo $K"})
+    write(top, {"own.py": "import os\nprint(os.path.exists('wen'[::-1]))"})
+    completed(run(client, top, step("shell", "sh own.sh"), step("python", "$python own.py")))
+    assert not ran(completed(run(client, top)))
+    write(top, {"local.sh": "K=2", "new": ""})
+    completed(run(client, top))
+    assert outputs(top) == {"shell": b"2\n", "python": b"True\n"}
+    assert not ran(completed(run(client, top)))
+
+
+def test_a_notebook_in_its_own_folder_misses_nothing(client, top):
+    pytest.importorskip("nbclient")
+    cell = CELL | {"source": "open('../out/n', 'w').write(open('../in/a.txt').read())"}
+    write(top, {"notebooks/n.ipynb": json.dumps(NOTEBOOK | {"cells": [cell]})})
+    assert notes(run(client, top, f"NotebookTask('n', 'notebooks/n.ipynb', {INPUT}, outputs=['out/n'])()")) == "[]"
 
 
 def test_words_of_the_code_and_files_of_other_rows_are_not_missed(client, top):
@@ -124,12 +155,49 @@ def test_a_file_that_the_project_lacks_too_is_no_miss_of_its_folder(client, top)
     assert outputs(top) == {"name": b"", "glob": b"", "f": b"False", "both": b"mask\n"}
 
 
-def test_a_large_folder_gives_single_files_but_no_listing(client, top):
-    write(top, {f"many/{at}": f"{at}" for at in range(MAX_FILES + 1)})
-    completed(run(client, top, step("one", f"cat {computed('many/999')} || true")))
-    assert outputs(top) == {"one": b"999"}
-    assert "looked for many/0" in failure(run(client, top, step("all", f"ls {computed('many')} || true")))
-    assert "all" not in outputs(top)
+def test_files_that_a_step_removes_or_only_names_are_not_missed(client, top):
+    write(top, {"all.tmp": "stale\n", "work.db": "stale", "work/old": ""})
+    function = (
+        "import os, sqlite3",
+        "@task(inputs=['in/a.txt'], outputs=['out/f'])",
+        "def f():",
+        "    sqlite3.connect('bd.krow'[::-1]).execute('create table t (x)'); os.remove('bd.krow'[::-1])",
+        "    os.mkdir('krow'[::-1]); os.rmdir('krow'[::-1]); os.remove('in/a.txt')",
+        "    Path('out/f').write_text(os.path.join('sksam'[::-1], 'x') + os.fspath(Path('niag'[::-1])))",
+        "f()",
+    )
+    steps = (
+        step("input", "rm in/a.txt", INPUT),
+        step("folder", "rm -r masks/*", "inputs=['masks/']"),
+        step("scratch", "echo new >> all.tmp && mkdir work && rm -r work && wc -l all.tmp && rm all.tmp"),
+    )
+    assert notes(run(client, top, *function, *steps)) == "[]"
+    assert outputs(top)["scratch"] == b"1 all.tmp\n"
+
+
+def test_a_pattern_at_the_top_means_the_project_unless_the_step_makes_files_there(client, top):
+    write(top, {"z.cal": "a\n"})
+    steps = step("project", "cat *.cal || true", INPUT), step("own", "echo own > x.cal && cat *.cal && rm *.cal", INPUT)
+    assert "has: own (z.cal);" in notes(run(client, top, *steps))
+    assert outputs(top) == {"project": b"a\n", "own": b"own\n"}
+    kept = completed(run(client, top))
+    assert not ran(kept)
+    assert "has: own (z.cal);" in notes(kept)
+    write(top, {"zz.cal": "b\n"})
+    completed(run(client, top))
+    assert outputs(top)["project"] == b"a\nb\n"
+
+
+def test_a_larger_folder_gives_single_files_unless_it_is_listed(client, top):
+    write(top, {f"many/{at}": f"{at}" for at in range(FEW_NAMES + 1)})
+    steps = step("one", f"cat {computed('many/7')} || true"), step("all", f"ls {computed('many')} | wc -l")
+    completed(run(client, top, *steps))
+    assert outputs(top) == {"one": b"7", "all": b"%d\n" % (FEW_NAMES + 1)}
+
+
+def test_a_folder_beyond_the_limit_is_named(client, top):
+    write(top, {f"many/{at}": "" for at in range(MAX_FILES + 1)})
+    assert "one (many/)" in notes(run(client, top, step("one", f"cat {computed('many/999')} || true")))
 
 
 def test_a_step_that_must_not_run_twice_fails_without_outputs(client, top, tmp_path):
@@ -162,8 +230,15 @@ def test_outputs_and_files_above_the_project_are_only_named(client, top):
 def test_the_watch_reports_the_lookups_of_programs_and_not_its_owners(top):
     paths = [f"{top}/{name}" for name in ("before", "asked", "own", "created", "untouched", "gain", "empty/x")]
     assert not os.path.exists(paths[0])
-    with lookup_watch.LookupWatch(paths, str(top)) as watch:
-        subprocess.run("test -e asked; touch created; rm gain; rmdir empty", shell=True, cwd=top, check=True)
+    watch = lookup_watch.LookupWatch(paths, [f"{top}/in", f"{top}/masks"], str(top))
+    watch.start()
+    try:
+        subprocess.run("test -e asked; touch created; rm gain; rmdir empty; ls in", shell=True, cwd=top, check=True)
         with lookup_watch.unwatched():
             assert not any(map(os.path.exists, paths[1:3]))
-        assert watch.missed() == {f"{top}/asked"}
+            assert os.listdir(top / "masks")
+        assert states.status_of(f"{top}/untouched/below") is None
+    finally:
+        watch.stop()
+    assert watch.missed == {f"{top}/asked"}
+    assert watch.listed == {f"{top}/in", *[f"{top}/masks"] * (not lookup_watch.sees_listings(str(top)))}
