@@ -3,6 +3,7 @@
 import gc
 import os
 import sys
+import tempfile
 from collections.abc import Generator, Iterator
 from pathlib import Path
 from types import ModuleType
@@ -16,12 +17,13 @@ from meshflow.pickling import pickler
 from meshflow.sources.snapshot import Snapshot
 from meshflow.sources.snapshot_builder import take_snapshot
 from meshflow.sources.source_files import imports_of
+from meshflow.system import lookup_watch
 from tests.durations import DurationsPlugin
 from tests.exclusive import ExclusivePlugin
 from tests.forking.plugin import ForkingPlugin
 from tests.long_shares import SHARE_COUNT, LongSharesPlugin
 from tests.patience import HANG_S, IS_LONG
-from tests.skips import REMEDIES, SkipsPlugin
+from tests.skips import REMEDIES, SkipsPlugin, needs
 
 # The contract of stores is imported by tests in several folders; its assertions must explain themselves in all of them.
 for part in ("runs", "log", "document"):
@@ -144,3 +146,9 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         is_generated = item.path.parent.name == "sim" or is_hypothesis_test(getattr(item, "obj", None))
         if is_generated or not _SERVERS.isdisjoint(getattr(item, "fixturenames", ())):
             item.add_marker("slow")
+
+
+@pytest.fixture
+def watched_lookups():
+    if not lookup_watch.is_supported(tempfile.gettempdir()):
+        pytest.skip(needs("cached lookups"))

@@ -25,6 +25,7 @@ REMEDIES = {
     "bcftools": "apt install bcftools",
     "busybox": "apt install busybox-static",
     "bwa": "apt install bwa",
+    "cached lookups": "use Linux 5.12 or later, and a TMPDIR that is not on tmpfs",
     "cc": "apt install gcc python3-dev",
     "chromium": "apt install chromium",
     "dash": "apt install dash",

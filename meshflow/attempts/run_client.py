@@ -6,7 +6,7 @@ from itertools import starmap
 from meshflow.dependencies.observer import observer
 from meshflow.ids import RunId
 from meshflow.protocol import dependencies
-from meshflow.protocol.requests import Answer, ExtendField, GetField, PutBlob, Request, SetFields
+from meshflow.protocol.requests import Answer, ExtendField, GetBlob, GetField, PutBlob, Request, SetFields
 from meshflow.store.base import Store
 
 CACHE = RunId("")
@@ -66,7 +66,7 @@ class RunClient(ABC):
                 fields[request.key] = self.ask(request)
             observer.add(dependencies.get_dependency(request.key, fields[request.key]))
             return fields[request.key]
-        self._has_written = self._has_written or not isinstance(request, PutBlob)
+        self._has_written = self._has_written or not isinstance(request, GetBlob | PutBlob)
         answer: Answer = True  # A request without an answer may have been performed.
         try:
             return (answer := self.ask(request))

@@ -19,7 +19,7 @@ from meshflow.errors import UsageError
 from meshflow.models.mapping_keys import KeyIndex
 from meshflow.models.nested_arguments import ChangedDefault, ConvertedValue, flattened, named_parts
 from meshflow.packing.submission import Submission
-from meshflow.protocol.graph import ArgumentSource, Submitted
+from meshflow.protocol.graph import EMPTY_SECTION, ArgumentSource, Submitted
 from meshflow.sources.script import current_folder
 
 _Keys = tuple[str, ...]
@@ -28,8 +28,6 @@ Layer = tuple[ArgumentSource, Mapping[str, Any] | None]
 
 _MAX_LISTED = 8
 _OLD_RUN = "the old run"
-_EMPTY_SECTION = "{}"
-"""The digest of a section without keys, which overrides nothing."""
 
 
 def with_sources(submission: Submission, layers: Sequence[Layer]) -> Submission:
@@ -46,19 +44,11 @@ def with_sources(submission: Submission, layers: Sequence[Layer]) -> Submission:
         for source, content in layers
     ]
     for index, (source, (_, content)) in enumerate(zip(sources, layers, strict=True)):
-        if source.path and (overrides := _overrides(source, sources[index + 1 :])):
+        if source.path and (overrides := source.overrides(sources[index + 1 :])):
             from meshflow.client.missed_overrides import check_overrides  # Few submissions need it.
 
             check_overrides(submission, source.path, content, overrides)
     return submission.with_spec(argument_sources=tuple(sources))
-
-
-def _overrides(file: ArgumentSource, later: Sequence[ArgumentSource]) -> list[_Keys]:
-    """The keys at which later sources change a parameter that the file sets."""
-    own = dict(file.digests)
-    parameters = {keys[0] for keys in own}
-    changes = (each for source in later for each in source.digests if each[1] != _EMPTY_SECTION)
-    return [keys for keys, digest in changes if keys[0] in parameters and own.get(keys) != digest]
 
 
 def is_edited(source: ArgumentSource, known: Collection[str]) -> bool:
@@ -136,7 +126,7 @@ class RetryArguments:
             if labels:
                 more = ", ..." * (len(labels) > _MAX_LISTED)
                 self.notes.append(f"{source.path} has changed: {', '.join(labels[:_MAX_LISTED])}{more}.")
-            later.update(".".join(keys) for keys, digest in now.items() if digest != _EMPTY_SECTION)
+            later.update(".".join(keys) for keys, digest in now.items() if digest != EMPTY_SECTION)
         return edited
 
     def _rebuild(self, names: Collection[str]) -> dict[str, FileValue]:
@@ -154,7 +144,7 @@ class RetryArguments:
 
     def _recorded_part(self, source: ArgumentSource, names: Collection[str]) -> FileValue:
         """The values that the old run has at the keys of a source."""
-        digests = {keys: digest for keys, digest in source.digests if keys[0] in names and digest != _EMPTY_SECTION}
+        digests = {keys: digest for keys, digest in source.digests if keys[0] in names and digest != EMPTY_SECTION}
         used = {keys[0] for keys in digests}
         return _selected({name: self._recorded(name) for name in self._known if name in used}, digests)
 
@@ -242,7 +232,7 @@ def _file_digests(keys: _Keys, value: FileValue, unquoted: str = "") -> Iterator
         text = ascii(unspelled(value.spelled(), pick=lambda each: (str(each),)))  # `1` differs from `"1"`.
         yield keys, hashlib.blake2b((unquoted + text).encode(), digest_size=8).hexdigest()
     elif not value.content:
-        yield keys, _EMPTY_SECTION
+        yield keys, EMPTY_SECTION
     else:
         for key, each in value.content.items():
             yield from _file_digests((*keys, str(key)), each, unquoted if type(key) is str else f"{unquoted}{key}:")

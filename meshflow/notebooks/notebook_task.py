@@ -291,7 +291,7 @@ class NotebookTask(Step):
 
         And the exceptions of `Step._staged`.
         """
-        return self._with_missed_files(partial(self._run_notebook, data, store, signal, context))
+        return self._with_missed_files(store, partial(self._run_notebook, data, store, signal, context))
 
     def _run_notebook(
         self,

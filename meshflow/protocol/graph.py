@@ -351,6 +351,10 @@ class Submitted(NamedTuple):
     """The current folder of the submission; empty: it is unknown."""
 
 
+EMPTY_SECTION = "{}"
+"""In an `ArgumentSource`: the digest of a section without keys, which overrides nothing."""
+
+
 class ArgumentSource(NamedTuple):
     """A parameter file of a run, or the arguments that were typed in one command (`client/argument_sources.py`)."""
 
@@ -362,6 +366,13 @@ class ArgumentSource(NamedTuple):
     """The current folder of the command."""
     digests: tuple[tuple[tuple[str, ...], str], ...] = ()
     """For each value: its parameter with the keys below, and a digest, which is empty for a typed value."""
+
+    def overrides(self, later: "Sequence[ArgumentSource]") -> list[tuple[str, ...]]:
+        """The keys at which later sources change a parameter that this one sets."""
+        own = dict(self.digests)
+        parameters = {keys[0] for keys in own}
+        changes = (each for source in later for each in source.digests if each[1] != EMPTY_SECTION)
+        return [keys for keys, digest in changes if keys[0] in parameters and own.get(keys) != digest]
 
 
 class Placement(NamedTuple):

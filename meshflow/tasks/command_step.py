@@ -211,7 +211,7 @@ class CommandStep(Step, ABC):
 
         And the errors of `Step._staged`.
         """
-        return self._with_missed_files(partial(self._run_commands, data, store, signal))
+        return self._with_missed_files(store, partial(self._run_commands, data, store, signal))
 
     def _run_commands(
         self,

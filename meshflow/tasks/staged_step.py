@@ -10,7 +10,6 @@ from meshflow.config.spelling import unspelled
 from meshflow.errors import UsageError
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.task_data import MultiTaskData, TaskData
-from meshflow.protocol.outcomes import Topic
 from meshflow.system import lookup_watch
 from meshflow.tasks.file_names import EmptyValue, FileName
 from meshflow.tasks.output_marks import (
@@ -25,7 +24,7 @@ from meshflow.tasks.variables import Variables
 from meshflow.volumes.errors import RepeatStep
 from meshflow.volumes.fence import fence
 from meshflow.volumes.file_ref import FileRef
-from meshflow.volumes.keys import ALL, covering, covers, format_keys, is_tree
+from meshflow.volumes.keys import ALL, covers, is_tree
 from meshflow.volumes.patterns import Pattern
 from meshflow.volumes.places import folder_of
 
@@ -314,7 +313,7 @@ class StagedStep(CallableStep):
         is_output = any(covers(name, key) for name in own)
         return not is_output and any(Pattern(text).covers(key) for text in self._earlier_temporary)
 
-    def _with_missed_files(self, attempt: Callable[[frozenset[str], bool], T]) -> T:
+    def _with_missed_files(self, store: DataStoreDocument, attempt: Callable[[frozenset[str], bool], T]) -> T:
         """The result of a step whose code runs in other processes, so that it can start afresh. `attempt` passes its
         arguments to `_staged`."""
         supplied: frozenset[str] = frozenset()
@@ -323,13 +322,12 @@ class StagedStep(CallableStep):
             try:
                 return attempt(supplied, repeats_left > 0)
             except RepeatStep as request:
-                from meshflow.volumes import remarks  # Few steps need it.
-
                 added = request.keys - supplied
-                outermost = [key for key in added if added.isdisjoint(covering(key)[1:])]
-                remarks.tell(Topic.SUPPLIED_FILE, self.name, format_keys(outermost, 3))
-                supplied = request.keys
-                repeats_left -= 1
+            from meshflow.tasks import repeated_step  # Few steps need it.
+
+            repeated_step.announce(self.name, added, str(folder_of(self._volume)), store)
+            supplied |= added
+            repeats_left -= 1
 
     def _in_project(self, store: DataStoreDocument) -> "StepInProject | None":
         if self._project_outputs is None:

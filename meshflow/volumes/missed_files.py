@@ -213,10 +213,7 @@ class MissedFiles:
         return is_listed or is_outside(key) or is_hidden(key) or self._names.is_output(key)
 
     def supplement(self, wanted: Collection[str]) -> frozenset[str] | None:
-        """All that the next attempt must get. None: nothing is wanted, or too much, or an environment, of which a copy
-        is useless."""
-        if not wanted:
-            return None
+        """All that the next attempt must get. None: it is too much, or an environment, of which a copy is useless."""
         keys = {*self._files.supplied, *wanted, *self._rest_of_series(wanted)}
         for tree in sorted(filter(is_tree, wanted)):
             names = self._storage.names_in(tree)

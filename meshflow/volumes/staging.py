@@ -310,7 +310,7 @@ class Staging:
         if self._missed_files is not None and not isinstance(failure, StopTask):
             with suppress(MeshflowError):
                 misses = self._missed_files.find()
-                if self.may_repeat and (supplement := self._missed_files.supplement(misses.wanted)):
+                if supplement := self._supplement(misses.wanted):
                     return supplement
                 hint = misses.message(self._task)
         problems = self._save_report(report, folder), self._changed_link(), hint or self._undeclared(failure, folder)
@@ -325,7 +325,7 @@ class Staging:
             observed = self._missed_on_volume(folder)
         else:
             misses = self._missed_files.find()
-            if self.may_repeat and (supplement := self._missed_files.supplement(misses.wanted)):
+            if supplement := self._supplement(misses.wanted):
                 return supplement
             if misses.needed:
                 raise MissingFile(misses.message(self._task), is_host_fault=False)
@@ -336,6 +336,12 @@ class Staging:
         if missed := {key for key in missed | observed if not os.path.lexists(f"{folder}/{key}")}:
             remarks.tell(Topic.MISSED_FILE, self._task, format_keys(missed, 3))
         return None
+
+    def _supplement(self, wanted: Collection[str]) -> frozenset[str] | None:
+        """A repetition would hide that the step has changed an original."""
+        if self._missed_files is None or not (wanted and self.may_repeat) or self._changed_link():
+            return None
+        return self._missed_files.supplement(wanted)
 
     def _missed_on_volume(self, folder: str) -> set[str]:
         """The files of a folder other than the project that Python or a trace saw the step miss."""

@@ -364,7 +364,7 @@ def test_a_cached_result_does_not_hold_for_an_outdated_copy(project):
     assert project.submit(first_on_other=["first"]) == "3"
 
 
-def test_an_edit_of_a_file_that_a_package_reads_on_import_repeats_every_row(project):
+def test_an_edit_of_a_file_that_a_package_reads_on_import_repeats_every_row(mesh, project):
     source = """
     @task(cache=True, queue="near")
     def width(number):
@@ -379,6 +379,71 @@ def test_an_edit_of_a_file_that_a_package_reads_on_import_repeats_every_row(proj
     assert project.submit() == [7] * 3
     (project.on("home") / "matplotlibrc").write_text("lines.linewidth: 5")
     assert project.submit() == [5] * 3
+
+    other = Project(mesh)
+    other.marks = project.marks  # So it has the same code.
+    other.create(source, {})
+    assert other.submit() == [1.5] * 3
+    (other.on("home") / "matplotlibrc").write_text("lines.linewidth: 3")
+    assert other.submit() == [3] * 3
+
+
+MISSING = """
+    HIDDEN = {"file": "cat `echo niag | rev`", "folder": "cat `echo sksam | rev`/*"}
+
+    @task(outputs=["out/width"], queue="far")
+    def width():
+        note("width")
+        import matplotlib
+        Path("out/width").write_text(f"{matplotlib.rcParams['lines.linewidth']} {os.path.exists('wen'[::-1])}")
+
+    @workflow(cache=True)
+    def main():
+        for name, text in HIDDEN.items():
+            ShellTask(name, f"({text} || true) > out/{name}", outputs=[f"out/{name}"], queue="far")()
+        return width()
+"""
+
+
+@pytest.mark.usefixtures("watched_lookups")
+@pytest.mark.parametrize("has_copy", [False, True])
+def test_steps_on_another_host_get_the_files_that_they_miss(project, has_copy):
+    files = {"gain": "3", "masks/a": "mask", "matplotlibrc": "lines.linewidth: 7"}
+    project.create(MISSING, files)
+    if has_copy:
+        project.create(MISSING, dict.fromkeys([*files, "masks/old"], ""), host="other")
+
+    def outputs():
+        project.python("-m", "meshflow", "submit", "flow.py", "--wait")
+        assert not project.code
+        return {path.name: path.read_text() for path in project.on("home").glob("out/*")}
+
+    assert outputs() == {"file": "3", "folder": "mask", "width": "7.0 False"}
+    assert "own " not in project.said
+    (project.on("home") / "gain").write_text("5")
+    (project.on("home") / "masks/b").write_text("!")
+    assert outputs() == {"file": "5", "folder": "mask!", "width": "7.0 False"}
+    assert project.hosts_of("width") == ["other"]
+    outputs()
+    assert "run again" not in project.said
+
+
+@pytest.mark.usefixtures("watched_lookups")
+def test_a_step_on_another_host_is_told_of_a_missed_file_above_the_project(project):
+    source = """
+    @task(outputs=["out"])
+    def above():
+        note("above")
+        Path("out").write_text(str(os.access("x/.."[::-1], os.F_OK)))
+
+    @workflow
+    def main():
+        above()
+    """
+    project.create(source, {"../x": ""})
+    project.submit(first_on_other=["above"])
+    assert project.hosts_of("above") == ["other"]
+    assert "above (../x)" in project.said
 
 
 # --- the folder of a node ---

@@ -19,7 +19,7 @@ from tests.volumes.pipelines import ran
 from tests.volumes.test_implicit_inputs import notes, outputs, run, step
 from tests.volumes.test_project_scripts import CELL, NOTEBOOK, completed, write
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.usefixtures("watched_lookups")]
 
 FILES = {
     "in/a.txt": "a\n",
@@ -77,8 +77,6 @@ def client():
 
 @pytest.fixture
 def top(tmp_path):
-    if not lookup_watch.is_supported(str(tmp_path)):
-        pytest.skip("this filesystem does not remember failed lookups")
     write(tmp_path / "project", FILES)
     (tmp_path / "project/empty").mkdir()
     (tmp_path / "project/runs/two").mkdir()
@@ -128,6 +126,18 @@ def test_a_notebook_in_its_own_folder_misses_nothing(client, top):
     cell = CELL | {"source": "open('../out/n', 'w').write(open('../in/a.txt').read())"}
     write(top, {"notebooks/n.ipynb": json.dumps(NOTEBOOK | {"cells": [cell]})})
     assert notes(run(client, top, f"NotebookTask('n', 'notebooks/n.ipynb', {INPUT}, outputs=['out/n'])()")) == "[]"
+
+
+def test_a_missed_parameter_file_is_not_supplied_if_it_is_overridden(top):
+    lines = ["from meshflow import ShellTask, workflow", "@workflow", "def flow(k: int = 0):"]
+    write(
+        top, {"flow.py": "\n".join([*lines, f"    {step('read', 'cat ' + computed('dev.yaml'))}"]), "dev.yaml": "k: 1"}
+    )
+    command = [sys.executable, "-m", "meshflow", "run", "flow.py", "--params", "dev.yaml", "k=5"]
+    ended = subprocess.run(command, cwd=top, capture_output=True, text=True, timeout=PATIENCE_S)
+    assert ended.returncode
+    assert "would miss the override of k" in ended.stderr
+    assert not (top / "out/read").exists()
 
 
 def test_words_of_the_code_and_files_of_other_rows_are_not_missed(client, top):

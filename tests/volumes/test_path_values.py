@@ -101,6 +101,7 @@ def test_the_name_of_a_sample_is_no_folder(client: Client, top: Path) -> None:
     assert outputs(top) == {"word_a": b"out\n", "word_data": b"out\n", "path_a": b"own\n", "path_data": b""}
 
 
+@pytest.mark.usefixtures("watched_lookups")
 def test_a_value_brings_no_output_of_another_step(client: Client, top: Path) -> None:
     make = "made = ShellTask('make', 'echo 1 > ref/new', outputs=['ref/new'])()"
     write(top, {"rows.csv": "sample,mask,ref\na,ref/new,ref\n"})

@@ -61,6 +61,7 @@ def test_a_step_can_still_make_a_folder_that_the_project_has(client: Client, top
     completed(run(client, top, step("python", "$python make.py"), step("shell", "mkdir work && touch work/x")))
 
 
+@pytest.mark.usefixtures("watched_lookups")
 def test_a_folder_of_data_is_not_replaced_by_an_empty_one(client: Client, top: Path) -> None:
     write(top, {"word.py": "import os\nKIND = 'data'\nprint(os.path.exists(KIND.lower()))"})
     write(top, {"count.py": "import os\nKIND = 'data'\nprint(len(getattr(os, 'listdir')(KIND.lower())))"})

@@ -1,5 +1,6 @@
 """The host of an attempt in a task process (`attempts/host.py`)."""
 
+import os
 import sys
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -9,6 +10,7 @@ from typing import TYPE_CHECKING, TypeVar
 from meshflow.attempts.attempt import TaskAttempt
 from meshflow.attempts.host import Body, Execution
 from meshflow.attempts.recording_host import RecordingHost
+from meshflow.dependencies import states
 from meshflow.dependencies.observer import observer
 from meshflow.errors import RequestFailed
 from meshflow.models import calling, task_context
@@ -21,6 +23,7 @@ from meshflow.processes.runner import limited, task_folders
 from meshflow.processes.runner.node_link import NodeLink, TaskClient
 from meshflow.processes.runner.passing import ResultPassing
 from meshflow.processes.runner.reset import ProcessState
+from meshflow.protocol.dependencies import ABSENT, INCIDENTAL, Dependency, Kind
 from meshflow.protocol.jobs import SingleJob
 from meshflow.protocol.needs import NO_NEEDS
 from meshflow.protocol.outcomes import Outcome
@@ -128,10 +131,14 @@ class NodeHost(RecordingHost, frozen=False, kw_only=True):
 
 
 def _with_settings(body: Callable[[], T], settings: Mapping[str, str]) -> T:
-    """Only the first task of a process is seen to read these files, but the later ones depend on them too."""
+    """Only the first task of a process is seen to look for these files, but the later ones depend on them too."""
     try:
         return body()
     finally:
         for package, path in settings.items():
             if package in sys.modules:
-                observer.record_read(path)
+                observer.add(Dependency(Kind.CWD, os.path.dirname(path), "", INCIDENTAL))
+                if states.status_of(path) is None:
+                    observer.add(Dependency(Kind.EXISTS, path, ABSENT))
+                else:
+                    observer.record_read(path)

@@ -43,7 +43,7 @@ class StartFolder:
         self.project_path = ""
         """Empty: it is not in the project either."""
         self.settings: dict[str, str] = {}
-        """The files of `READ_ON_IMPORT` that the project has, by package."""
+        """The paths for `READ_ON_IMPORT` in the project, by package."""
         self.project: Project | None = None
         """That of the running task, wherever it has started."""
         self.is_on_other_host = False
@@ -186,8 +186,7 @@ def unseen_paths(project: Project, folders: RunFolders) -> list[str]:
 
 
 def _settings_in(folder: str) -> dict[str, str]:
-    paths = {package: f"{folder}/{name}" for name, package in READ_ON_IMPORT.items()}
-    return {package: path for package, path in paths.items() if os.access(path, os.R_OK)}
+    return {package: f"{folder}/{name}" for name, package in READ_ON_IMPORT.items()}
 
 
 def _names_on_server(folders: RunFolders, path: str) -> list[str]:
