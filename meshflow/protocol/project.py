@@ -7,7 +7,8 @@ from meshflow.protocol.folders import BoundFolder, FolderIdentity
 from meshflow.protocol.member import HostPath
 from meshflow.protocol.structs import Struct
 
-READ_ON_IMPORT = {"matplotlibrc": "matplotlib", ".numba_config.yaml": "numba"}
+PLOT_SETTINGS = "matplotlibrc"
+READ_ON_IMPORT = {PLOT_SETTINGS: "matplotlib", ".numba_config.yaml": "numba"}
 """Files in the current folder that a package reads when it is imported, each with that package."""
 
 LEVELS_ABOVE = 4

@@ -8,8 +8,8 @@ from pathlib import Path
 
 from meshflow.dependencies import states
 from meshflow.dependencies.observer import observer
+from meshflow.protocol.project import PLOT_SETTINGS
 
-_FILE = "matplotlibrc"
 _BACKEND = "backend"
 """Reading this setting would choose one."""
 
@@ -18,11 +18,11 @@ _BACKEND = "backend"
 def applied_from(folder: Path | None) -> Iterator[None]:
     """Within the block, the settings in the file hold, except those that the script has changed."""
     matplotlib = sys.modules.get("matplotlib")
-    if matplotlib is None or folder is None or states.status_of(f"{folder}/{_FILE}") is None:
+    if matplotlib is None or folder is None or states.status_of(f"{folder}/{PLOT_SETTINGS}") is None:
         yield
         return
     with observer.paused():
-        in_file = matplotlib.rc_params_from_file(f"{folder}/{_FILE}", use_default_template=False)
+        in_file = matplotlib.rc_params_from_file(f"{folder}/{PLOT_SETTINGS}", use_default_template=False)
         current = matplotlib.rcParams
         names = [name for name in in_file if name != _BACKEND and current[name] == matplotlib.rcParamsOrig[name]]
         before = {name: current[name] for name in names}

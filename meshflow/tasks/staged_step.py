@@ -34,10 +34,11 @@ if TYPE_CHECKING:
     from meshflow.tasks.step_scripts import StepScripts
     from meshflow.volumes.implicit_inputs import ImplicitInputs
     from meshflow.volumes.path_values import Lookup
-    from meshflow.volumes.project_names import StepInProject
+    from meshflow.volumes.project_staging import ProjectStaging
     from meshflow.volumes.staging import Staging
 
 T = TypeVar("T")
+S = TypeVar("S", bound="Staging")
 
 _MAX_REPEATS = 6
 """A step that fails for each missing file reveals only one in each attempt."""
@@ -291,8 +292,11 @@ class StagedStep(CallableStep):
     def _staging(self, data: MultiTaskData, optional: Collection[str] = ()) -> "Staging":
         from meshflow.volumes.staging import Staging  # Few steps need it.
 
+        return self._staging_of(Staging, data, optional)
+
+    def _staging_of(self, kind: type[S], data: MultiTaskData, optional: Collection[str]) -> S:
         leftovers, storage = self._leftovers(data), None if self._bound is None else self._bound.storage
-        return Staging(
+        return kind(
             self.name,
             self._volume,
             data,
@@ -329,14 +333,20 @@ class StagedStep(CallableStep):
             supplied |= added
             repeats_left -= 1
 
-    def _in_project(self, store: DataStoreDocument) -> "StepInProject | None":
-        if self._project_outputs is None:
-            return None
-        from meshflow.volumes.project_names import StepInProject  # Few steps need it.
+    def _project_staging(
+        self, data: MultiTaskData, store: DataStoreDocument, optional: Collection[str]
+    ) -> "ProjectStaging":
+        from meshflow.volumes.project_names import StepInProject  # Few steps need these.
+        from meshflow.volumes.project_staging import ProjectStaging
 
         inputs = tuple(name.text for name in self._inputs if not name.is_one_placeholder)
         scratch = tuple(pattern for pattern in self._scratch if pattern != "*")
-        return StepInProject(store._run, self.name.partition("[")[0], self._project_outputs, inputs, scratch)
+        staging = self._staging_of(ProjectStaging, data, optional)
+        staging.step = StepInProject(
+            store._run, self.name.partition("[")[0], self._project_outputs or (), inputs, scratch
+        )
+        staging.start_tree = self._start_tree
+        return staging
 
     @contextmanager
     def _staged(
@@ -360,13 +370,14 @@ class StagedStep(CallableStep):
             return
         if self._log:
             self._check_volume()
-        staging = self._staging(data, self._optional_keys(files))
+        if self._project_outputs is None:
+            staging = self._staging(data, self._optional_keys(files))
+        else:
+            staging = self._project_staging(data, store, self._optional_keys(files))
+            staging.supplied = supplied
+            staging.may_repeat = may_repeat
         staging.owned = self._owned_trees(files)
         staging.find_implicit = self._implicit_search(files, data, store)
-        staging.in_project = self._in_project(store)
-        staging.start_tree = self._start_tree
-        staging.supplied = supplied
-        staging.may_repeat = may_repeat
         environments = self._used_environments
         with (
             staging.folder(files.inputs, files.outputs, report, scripts) as folder,

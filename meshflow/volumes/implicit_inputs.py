@@ -128,6 +128,12 @@ class ImplicitInputs:
         return {tree for key in (*self._absent, *self._searched) for tree in trees_of(key)}
 
     @property
+    def searched_folders(self) -> set[str]:
+        """Those that its code is known to list."""
+        texts = (*self._wanted.patterns, *self._wanted.guesses)
+        return {*self.listed_folders, *(Pattern(text).top for text in texts if not is_tree(text))}
+
+    @property
     def empty_folders(self) -> set[str]:
         """Those of them that it can have without any effect on its listings, its copies and its own folders."""
         folders = {tree for key in self._absent for tree in trees_of(key)}

@@ -36,6 +36,8 @@ class AttemptFiles(NamedTuple):
     inputs: Collection[str]
     """The absolute paths of all its staged files."""
     outputs: Collection[str]
+    code: Collection[str]
+    """Its scripts, and the tree in which it starts."""
     partial_trees: Collection[str]
     implicit: ImplicitInputs | None
     supplied: Collection[str]
@@ -51,6 +53,8 @@ class Misses(NamedTuple):
     """Those of them for which it fails otherwise. In the other folders, the project may lack its file too."""
     named: Collection[str]
     """What the run names otherwise."""
+    unlisted: Collection[str]
+    """What the project has beside its inputs, in the folders that it has listed."""
     may_be_more: bool
     """Whether the watch was incomplete, or it has listed its working directory."""
 
@@ -118,7 +122,8 @@ class MissedFiles:
             self._make_empty_folders()
             keys = {self._path(key): key for key in self._watched_keys()}
             absent_trees = [key for path, key in keys.items() if is_tree(key) and not lookup_watch.is_present(path)]
-            trees = {self._path(tree): tree for tree in ("", *self._supplied_trees, *self._empty_trees)}
+            folders = ("", *self._supplied_trees, *self._empty_trees, *self._folders_of_inputs())
+            trees = {self._path(tree): tree for tree in folders}
             watch = lookup_watch.LookupWatch(keys, trees, os.path.dirname(self._top))
             watch.start()
         try:
@@ -147,11 +152,22 @@ class MissedFiles:
                     os.mkdir(self._path(tree))
                     self._empty_trees.append(tree)
 
-    def _watched_keys(self) -> list[str]:
+    def _folders_of_inputs(self) -> list[str]:
+        """Those of which a listing would be a surprise. Python lists the folders of its modules."""
+        if not lookup_watch.sees_listings(self._top):
+            return []
+        expected = set() if self._files.implicit is None else self._files.implicit.searched_folders
+        expected.update(tree for key in self._files.code for tree in trees_of(key)[-1:])
+        return [tree for tree in self._upper_trees() if tree not in expected]
+
+    def _upper_trees(self) -> list[str]:
         partial = {*self._files.partial_trees, *self._empty_trees}.difference(self._supplied_trees)
-        upper = sorted(partial, key=lambda tree: (tree.count("/"), tree))[:_MAX_FOLDERS]
+        return sorted(partial, key=lambda tree: (tree.count("/"), tree))[: _MAX_FOLDERS + 1]
+
+    def _watched_keys(self) -> list[str]:
+        upper = self._upper_trees()
         listings = [self._names.watched_in(tree) for tree in ("", *upper)]
-        self._is_complete = len(upper) == len(partial) and all(each.is_complete for each in listings)
+        self._is_complete = len(upper) <= _MAX_FOLDERS and all(each.is_complete for each in listings)
         keys = [key for each in (*listings, self._names.watched_in(PARENT)) for key in each.keys]
         return keys + [key for tree in self._supplied_trees for key in self._names.keys_in(tree)]
 
@@ -174,7 +190,13 @@ class MissedFiles:
         wanted = {key for key in keys if not self._is_only_named(key)}
         needed = {key for key in wanted if key in certain or not is_tree(key)}
         explained = {tree for key in reported for tree in trees_of(key)} - certain - self._listed
-        return Misses(wanted, needed, keys - needed - explained, not self._is_complete or "" in self._listed)
+        may_be_more = not self._is_complete or "" in self._listed
+        return Misses(wanted, needed, keys - needed - explained, self._unlisted(), may_be_more)
+
+    def _unlisted(self) -> set[str]:
+        trees = self._listed.intersection(self._files.partial_trees).difference(self._supplied_trees)
+        keys = {key for tree in trees for key in self._names.watched_in(tree).keys}
+        return self._still_missing({key for key in keys if not self._names.is_of_rows(key)})
 
     def _of_project(self, keys: Iterable[str]) -> Iterator[str]:
         for key in keys:

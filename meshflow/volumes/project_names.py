@@ -66,11 +66,15 @@ class ProjectNames:
             with suppress(MeshflowError):  # The parent may be private.
                 keys = self.keys_in(tree)
             if len(keys) > FEW_NAMES:
-                of_rows = _patterns((*self._step.inputs, *self._step.outputs))
-                keys = [key for key in keys if not any(each.covers(key) for each in of_rows if each.text != ALL)]
+                keys = [key for key in keys if not self.is_of_rows(key)]
             limit = FEW_NAMES if tree == PARENT else _MAX_NAMES
             known[tree] = Watched(keys[:limit], len(keys) <= limit)
         return known[tree]
+
+    def is_of_rows(self, key: str) -> bool:
+        """Whether it is an input of any row of the step, or an output of any step."""
+        patterns = _patterns((*self._step.inputs, *self._step.outputs))
+        return any(each.covers(key) for each in patterns if each.text != ALL)
 
     def is_output(self, key: str) -> bool:
         """Whether a step of the workflow may write this file."""

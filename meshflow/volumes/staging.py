@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, BinaryIO, NamedTuple, Protocol
 from meshflow.dependencies import interim
 from meshflow.dependencies.observer import observer
 from meshflow.dependencies.states import status, status_of
-from meshflow.errors import MeshflowError, StopTask, UsageError
+from meshflow.errors import MeshflowError, UsageError
 from meshflow.models.task_data import MultiTaskData
 from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.protocol.outcomes import Topic
@@ -61,8 +61,6 @@ from meshflow.volumes.working_folder import Layout, WorkingFolder, retain_on_fai
 
 if TYPE_CHECKING:
     from meshflow.volumes.implicit_inputs import ImplicitInputs
-    from meshflow.volumes.missed_files import MissedFiles
-    from meshflow.volumes.project_names import StepInProject
 
 _log = logging.getLogger(__name__)
 
@@ -133,13 +131,6 @@ class Staging:
     """Searches the files that the step gets without declaring them; None: it asks for none."""
     withheld: Collection[str] = ()
     _found: "ImplicitInputs | None" = None
-    _missed_files: "MissedFiles | None" = None
-    in_project: "StepInProject | None" = None
-    """None: the volume is not the project folder, so the step cannot expect undeclared files."""
-    supplied: Collection[str] = ()
-    """The files and folders that earlier attempts have missed."""
-    may_repeat = False
-    start_tree = ""
 
     def __init__(
         self,
@@ -206,7 +197,7 @@ class Staging:
         Raises:
             MissingFile: an input does not exist, and the block does not run; or an output does not exist after it; or
                 the step has missed a file of the project.
-            RepeatStep: it has missed one, and `may_repeat`.
+            RepeatStep: it has missed one, and can run again (`project_staging.py`).
             FileChanged: an input differs from the written file, of which no copy was kept; or the step has changed an
                 input through its link.
             UsageError: the volume is missing, or a file would be replaced that no step has made.
@@ -231,16 +222,16 @@ class Staging:
             with self._working_folder, retain_on_failure(self._task, whole, self._is_input, self._inner):
                 try:
                     self._prepare(inputs, outputs, top, scripts)
-                    self._stage_supplied(names, top)
                     try:
                         with observer.resumed():
                             yield Path(top)
                     except Exception as exc:
-                        supplement = self._check_failure(exc, report, top)
+                        supplement = self._supplement_after(exc)
                         if supplement is None:
+                            self._add_hints(exc, report, top)
                             raise
                     else:
-                        supplement = self._check_success(top)
+                        supplement = self._supplement()
                     if supplement is None:
                         self._finish(outputs, report, top)
                 finally:
@@ -281,74 +272,33 @@ class Staging:
 
     def watching(self) -> AbstractContextManager[None]:
         """Within `folder`: the code of the step runs within this block."""
-        return nullcontext() if self._missed_files is None else self._missed_files.watching()
+        return nullcontext()
 
-    def _stage_supplied(self, declared: Collection[str], folder: str) -> None:
-        if self.in_project is None:
-            return
-        from meshflow.volumes.missed_files import AttemptFiles, MissedFiles, partial_trees  # Few steps need it.
-
-        self._make_folders(self.start_tree)
-        trees = partial_trees([*self._external_inputs, *self.supplied, self.start_tree], declared)
-        files = AttemptFiles(self._inputs, self._declared_outputs, trees, self._found, self.supplied)
-        self._missed_files = MissedFiles(self.in_project, self.storage, folder, files)
-        self._missed_files.record_supplied()
-        for key in sorted(self.supplied):
-            if is_tree(key):
-                self._make_folders(key)
-            else:
-                path = self._input_path(folder, key)
-                self.sizes[key] = 0
-                self._record_input(key, self.storage, key, path, *self.storage.fetch(key, path))
-                self._external_inputs[key] = None
-        if self.supplied:
-            self._stage_sources(folder)
-
-    def _check_failure(self, failure: Exception, report: str | None, folder: str) -> frozenset[str] | None:
-        """The files with which the step must run again; None: it fails, and the error has got its hints."""
-        hint = ""
-        if self._missed_files is not None and not isinstance(failure, StopTask):
-            with suppress(MeshflowError):
-                misses = self._missed_files.find()
-                if supplement := self._supplement(misses.wanted):
-                    return supplement
-                hint = misses.message(self._task)
-        problems = self._save_report(report, folder), self._changed_link(), hint or self._undeclared(failure, folder)
-        for problem in filter(None, problems):
-            failure.add_note(problem)
+    def _supplement(self) -> frozenset[str] | None:
+        """The further files with which the step must run again; None: it need not or cannot."""
         return None
 
-    def _check_success(self, folder: str) -> frozenset[str] | None:
-        """As `_check_failure`, for a step that has not failed. Names the files that it has gone without."""
-        missed = {*self.withheld}
-        if self._missed_files is None:
-            observed = self._missed_on_volume(folder)
-        else:
-            misses = self._missed_files.find()
-            if supplement := self._supplement(misses.wanted):
-                return supplement
-            if misses.needed:
-                raise MissingFile(misses.message(self._task), is_host_fault=False)
-            observed = {*misses.named}
-            missed.update(self._found.doubtful if self._found and misses.may_be_more else ())
-        if unforeseen := sorted(observed - missed):  # A kept result would not have the note.
-            observer.add(Dependency(Kind.UNKNOWN, f"it has missed {unforeseen[0]}"))
-        if missed := {key for key in missed | observed if not os.path.lexists(f"{folder}/{key}")}:
-            remarks.tell(Topic.MISSED_FILE, self._task, format_keys(missed, 3))
+    def _supplement_after(self, failure: Exception) -> frozenset[str] | None:
         return None
 
-    def _supplement(self, wanted: Collection[str]) -> frozenset[str] | None:
-        """A repetition would hide that the step has changed an original."""
-        if self._missed_files is None or not (wanted and self.may_repeat) or self._changed_link():
-            return None
-        return self._missed_files.supplement(wanted)
-
-    def _missed_on_volume(self, folder: str) -> set[str]:
-        """The files of a folder other than the project that Python or a trace saw the step miss."""
+    def _tell_missed(self, folder: str) -> None:
+        """Name the files of the volume that the step has asked for in vain."""
         paths = interim.failed_lookups() if folder_of(self._volume) is not None else ()
         keys = {path.removeprefix(f"{folder}/") for path in paths if path.startswith(f"{folder}/")}
         keys = {key for key in keys if not self._is_output(key) and not is_scratch(key, self._scratch)}
-        return {key for key in keys if not os.path.lexists(f"{folder}/{key}") and self.storage.exists(key)}
+        observed = {key for key in keys if not os.path.lexists(f"{folder}/{key}") and self.storage.exists(key)}
+        self._name_missed({*self.withheld}, observed, folder)
+
+    def _name_missed(self, foreseen: set[str], observed: set[str], folder: str) -> None:
+        if unforeseen := sorted(observed - foreseen):  # A kept result would not have the note.
+            observer.add(Dependency(Kind.UNKNOWN, f"it has missed {unforeseen[0]}"))
+        if missed := {key for key in foreseen | observed if not os.path.lexists(f"{folder}/{key}")}:
+            remarks.tell(Topic.MISSED_FILE, self._task, format_keys(missed, 3))
+
+    def _add_hints(self, failure: Exception, report: str | None, folder: str) -> None:
+        problems = self._save_report(report, folder), self._changed_link(), self._undeclared(failure, folder)
+        for problem in filter(None, problems):
+            failure.add_note(problem)
 
     def _is_owned(self, key: str) -> bool:
         return any(covers(tree, key) for tree in self.owned)
@@ -357,6 +307,7 @@ class Staging:
         if problem := self._changed_link():
             raise FileChanged(problem)
         run_folders.check_running_task()
+        self._tell_missed(folder)
         produced = self._publish_outputs(outputs, folder) if outputs else {}
         is_output = report is None or any(covers(key, report) for key in outputs)
         if not is_output and (problem := self._save_report(report, folder)):

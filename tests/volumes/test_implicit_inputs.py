@@ -326,9 +326,9 @@ def test_a_step_is_told_of_a_list_with_too_many_bytes(client: Client, top: Path)
 def test_a_row_does_not_get_the_listed_files_of_other_rows(client: Client, top: Path, count: int) -> None:
     listed = [f"raw/s{number}.csv" for number in range(count)]
     write(top, dict.fromkeys(listed, "") | {"rows.csv": "sample,path\na,raw/s0.csv\nb,raw/s1.csv\n"})
-    lines = ["from meshflow import read_rows", f"FILES = {[*listed, 'conf/x.json']}"]
+    lines = ["import os; from meshflow import read_rows", f"FILES = {[*listed, 'conf/x.json']}"]
     lines += ["@task(inputs={'raw': '$path'}, outputs={'out': 'out/$sample'})", "def fit(raw, out):"]
-    count_files = "sum(str(x) in FILES for x in getattr(Path(), 'rglob')('*'))"  # `exists` would be a missed lookup.
+    count_files = "sum(len(getattr(os, 'listdir')(os.open(x, os.O_NOATIME))) for x in ('raw', 'conf'))"  # Unnoticed.
     lines += [f'    Path(out).write_text(f"{{FILES.index(str(raw))}} {{{count_files}}}")']
     assert notes(run(client, top, *lines, "fit.map(read_rows('rows.csv'))")) == "[]"
     assert outputs(top) == {"a": b"0 2", "b": b"1 2"}

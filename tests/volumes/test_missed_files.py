@@ -140,6 +140,12 @@ def test_a_missed_parameter_file_is_not_supplied_if_it_is_overridden(top):
     assert not (top / "out/read").exists()
 
 
+def test_a_listing_beside_an_input_names_what_it_has_lacked(client, top):
+    function = "import shutil", "@task(inputs={'raw': 'in/a.txt'}, outputs=['out/f.zip'])", "def f(raw):"
+    said = notes(run(client, top, *function, "    shutil.make_archive('out/f', 'zip', Path(raw).parent)", "f()"))
+    assert "has: f (in/c1.dat, " in said
+
+
 def test_words_of_the_code_and_files_of_other_rows_are_not_missed(client, top):
     write(top, {f"rows/{at}.txt": "" for at in range(8)} | {"say.sh": "echo 'data' \"masks\" > /dev/null; echo 1"})
     said = notes(
