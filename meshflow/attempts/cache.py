@@ -21,8 +21,6 @@ from meshflow.protocol import dependencies, parts, wire
 from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.protocol.messages import Finished
 from meshflow.protocol.outcomes import Cause, Outcome
-from meshflow.protocol.profile import profile_of
-from meshflow.protocol.project import PLOT_SETTINGS, READ_ON_IMPORT
 from meshflow.protocol.records import State, Value
 from meshflow.protocol.requests import PutBlob
 from meshflow.protocol.stored_blobs import MAX_RESULT_BYTES
@@ -70,17 +68,7 @@ class CacheEntry:
             ended = AttemptEnd(cached.state, outcome, value, cached.limit, dependencies=record)
             return adapted(self._attempt, data, ended)
 
-        damage = f"it was made without {PLOT_SETTINGS}" if self._predates_plot_settings(recorded) else ""
-        return Candidate(dependencies=recorded, view=view, load=load, damage=damage)
-
-    def _predates_plot_settings(self, recorded: Sequence[Dependency]) -> bool:
-        """A host that does not see the project cannot record that this file was absent. The profile has a folder if
-        the project has the file now."""
-        attempt = self._attempt
-        if attempt.task.has_files or attempt.bundle.project is None or not profile_of(attempt.job.profile).folder:
-            return False
-        has_plotted = any(each.kind is Kind.PACKAGE and each.name == READ_ON_IMPORT[PLOT_SETTINGS] for each in recorded)
-        return has_plotted and not any(each.name.endswith(f"/{PLOT_SETTINGS}") for each in recorded)
+        return Candidate(dependencies=recorded, view=view, load=load)
 
     def _stored(self) -> bytes | None:
         """A result under the former key gets the present one too."""

@@ -34,6 +34,11 @@ _PLAIN_PROGRAMS = frozenset(
 )
 """These read no settings file in the working directory."""
 
+_MAKING_NO_SCRIPT = frozenset(
+    ("", "set", "mkdir", "echo", "export", "cat", "zcat", "head", "tail", "cut", "grep", "tr")
+)
+"""These only write where their output is redirected."""
+
 _PYTHON = re.compile(r"python[\d.]*")
 _COMPUTED = re.compile(rf"{UNKNOWN}|\$_")
 _TEMPLATE_FIELD = re.compile(r"%[\d.]*[sdif]|(?<!\$)\{\w*(?::[\w.]*)?\}")
@@ -299,12 +304,14 @@ class CommandMentions:
             if argument.text is not program or "/" in program:
                 self._add_argument(argument)
 
-    def _add_started_script(self, program: str, arguments: Sequence[str]) -> None:
+    def _add_started_script(self, program: str, arguments: list[str]) -> None:
+        if os.path.basename(program) == "uv" and arguments[:1] == ["run"] and arguments[1:]:
+            program, *arguments = ["python", *arguments[1:]] if arguments[1].endswith(".py") else arguments[1:]
         script = _normalized(_COMPUTED.sub("*", _started_script(program, arguments)))
         is_known = script and not _WILDCARDS.search(script) and not script.startswith("../")
         if self._is_predictable and is_known and script not in self.found.written:
             self.found.started_scripts.append(script)
-        self._is_predictable &= os.path.basename(program) in ("", "set", "mkdir", "echo", "export")
+        self._is_predictable &= os.path.basename(program) in _MAKING_NO_SCRIPT
 
     def _add_argument(self, argument: Argument) -> None:
         text = argument.text
@@ -345,6 +352,8 @@ def _has_optional_file(test: re.Pattern[str], text: str) -> bool:
 def _started_script(program: str, arguments: Sequence[str]) -> str:
     """The script behind the switches of an interpreter, or the program if it is a script; empty: neither is known."""
     name = os.path.basename(program)
+    if name in ("awk", "gawk") and arguments[:1] == ["-f"]:
+        return "".join(word for word in arguments[1:2] if word.endswith(".awk"))
     if not _INTERPRETER.fullmatch(name):
         return program if program.startswith("./") or ("/" in program and program.endswith(SUFFIXES)) else ""
     words = [word for word in arguments if not word.startswith("--")]

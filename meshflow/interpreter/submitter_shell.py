@@ -159,13 +159,16 @@ def _locale_in(variables: Mapping[bytes, bytes], category: bytes) -> tuple[bytes
 @lru_cache(maxsize=256)
 def is_other_program(profile: bytes, path: str, search_path: str) -> bool:
     """Whether this program is from a folder in `search_path`, and the shell of the profile would not start it by its
-    name. The programs beside this Python stand for those beside the submitter's."""
+    name. The programs beside this Python stand for those beside the submitter's, except for a Python that only the
+    node has activated."""
     shell, (folder, name) = profile_of(profile).shell, os.path.split(path)
     if shell is None or not shell.folders or _checksum(os.fsencode(search_path)) == shell.path:
         return False
     real = os.path.realpath(folder)
-    if real not in map(os.path.realpath, search_path.split(os.pathsep)) or _is_own_folder(real):
+    if real not in map(os.path.realpath, search_path.split(os.pathsep)):
         return False
+    if _is_own_folder(real):
+        return name in _PYTHON_NAMES and not shell.is_activated and _leads_to_own_python(_path_of_node())
     is_searched = _checksum(os.fsencode(real)) in _CHECKSUMS.findall(shell.folders)
     return not is_searched or _checksum(os.fsencode(os.path.join(real, name))) in _CHECKSUMS.findall(shell.hidden)
 
@@ -187,6 +190,10 @@ def adopt(encoded: bytes) -> None:
 @cache
 def _variables_of_node() -> dict[bytes, bytes]:
     return environment().copy()
+
+
+def _path_of_node() -> str:
+    return os.fsdecode(_variables_of_node().get(_PATH, b""))
 
 
 def path_for(shell: Shell, of_node: dict[bytes, bytes]) -> Variables:

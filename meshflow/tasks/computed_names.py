@@ -32,7 +32,7 @@ _SAMPLED_FILES = 5
 _UNKNOWN = "*"
 
 _is_about_project = re.compile(
-    r"(?i)readme|licen[cs]e|changelog|citation|makefile|requirements|.*\.(?:md|rproj|lock|toml)$"
+    r"(?i)readme|licen[cs]e|changelog|citation|makefile|requirements|.*\.(?:rproj|lock|toml)$"
 ).match
 
 

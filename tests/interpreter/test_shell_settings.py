@@ -1,5 +1,8 @@
 """Which locales and programs of a command count as others than those of the submitter's shell."""
 
+import os
+import sys
+
 import pytest
 
 from meshflow.dependencies import shell_settings
@@ -69,3 +72,14 @@ def test_a_program_counts_if_the_shell_would_not_start_it(noted, tmp_path, of_sh
 
     program = f"{tmp_path}/{own or of_node}/tool"
     assert noted(path(of_shell), path(of_node), path(own), program) == [f"the program {program}"] * is_other
+
+
+@pytest.mark.parametrize(("is_on_node", "is_in_shell"), [(True, False), (True, True), (False, False)])
+def test_a_python_counts_if_only_the_node_has_activated_it(noted, monkeypatch, tmp_path, is_on_node, is_in_shell):
+    (tmp_path / "python").touch(0o755)
+    own = os.path.dirname(sys.executable)
+    activated = f"{own}:{tmp_path}"
+    monkeypatch.setattr(submitter_shell, "_path_of_node", lambda: activated if is_on_node else "/nowhere")
+    of_shell = {"PATH": f"{activated}:/more" if is_in_shell else str(tmp_path)}
+    expected = [f"the program {own}/python"] * (is_on_node and not is_in_shell)
+    assert noted(of_shell, {"PATH": activated}, {}, f"{own}/python") == expected

@@ -388,27 +388,6 @@ def test_an_edit_of_a_file_that_a_package_reads_on_import_repeats_every_row(mesh
     assert other.submit() == [3] * 3
 
 
-def test_a_result_of_another_host_is_not_kept_when_the_project_gets_plot_settings(project):
-    source = """
-    @task(cache=True)
-    def width(number):
-        note("width")
-        import matplotlib
-        return matplotlib.rcParams["lines.linewidth"]
-
-    @workflow
-    def main(number: int):
-        return width(number)
-    """
-    project.create(source, {})
-    for number in (1, 2):  # The second process has imported the package in advance.
-        assert project.submit(f"number={number}", first_on_other=["width"]) == 1.5
-        assert project.hosts_of("width") == ["other"]
-        (project.marks / "width").unlink()
-    (project.on("home") / "matplotlibrc").write_text("lines.linewidth: 5")
-    assert project.submit("number=2") == 5
-
-
 MISSING = """
     HIDDEN = {"file": "cat `echo niag | rev`", "folder": "cat `echo sksam | rev`/*"}
 
