@@ -93,7 +93,7 @@ class Mentions:
     made_folders: set[str] = field(default_factory=set)
     removed: set[str] = field(default_factory=set)
     entered: set[str] = field(default_factory=set)
-    """The subfolders to which its commands change."""
+    """The subfolders to which it changes."""
     words: set[str] = field(default_factory=set)
     """The names of programs, long options and packages, among other words."""
     subcommands: set[str] = field(default_factory=set)

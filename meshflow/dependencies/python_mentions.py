@@ -167,6 +167,8 @@ class _PythonReader(ast.NodeVisitor):
         first = self._value(call.args[0]) if call.args else ""
         owner = self._value(call.func.value) if isinstance(call.func, ast.Attribute) else UNKNOWN
         self._changes_folder |= name == _CHANGE_FOLDER or any(each.arg == _START_FOLDER for each in call.keywords)
+        if name == _CHANGE_FOLDER and first.strip("./") and UNKNOWN not in first and not first.startswith(("/", "..")):
+            self._found.entered.add(posixpath.normpath(first))
         self._found.tolerates_missing_files |= name in _TESTING
         if name in ("glob", "iglob", "rglob") and first:
             is_module = not isinstance(call.func, ast.Attribute) or ast.unparse(call.func.value) == "glob"

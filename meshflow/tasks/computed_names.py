@@ -12,11 +12,13 @@ import re
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from functools import cache, cached_property
+from heapq import nlargest
 from itertools import filterfalse, islice
 from typing import NamedTuple
 
 from meshflow.dependencies.mentions import EVERYTHING, FRAGMENT, Mentions
 from meshflow.dependencies.scripts import SUFFIXES
+from meshflow.dependencies.states import status_of
 from meshflow.sources.snapshot_builder import is_environment
 from meshflow.volumes.keys import ALL, covering, is_outside, is_tree
 from meshflow.volumes.patterns import Pattern, escape
@@ -29,6 +31,7 @@ _MAX_FOUND = 20
 """Of each kind, for one step."""
 _MAX_FOLDERS = 200
 _SAMPLED_FILES = 5
+_MAX_COMPARED = 200
 _UNKNOWN = "*"
 
 _is_about_project = re.compile(
@@ -138,14 +141,19 @@ class ComputedNames:
 
     @cached_property
     def _data_files(self) -> list[str]:
-        """Some of each folder that no step declares, the upper ones first."""
+        """The newest of each folder that no step declares, the upper folders first."""
         found: list[str] = []
         worklist = [""]
         for folder in islice(worklist, _MAX_FOLDERS):
             listing = self._undeclared_in(folder)
-            found += [folder + name for name in islice(filterfalse(_is_about_project, listing.files), _SAMPLED_FILES)]
+            keys = [folder + name for name in islice(filterfalse(_is_about_project, listing.files), _MAX_COMPARED)]
+            found += sorted(nlargest(_SAMPLED_FILES, keys, key=self._changed_ns))
             worklist += [folder + name for name in listing.folders[:_SAMPLED_FOLDERS]]
         return found
+
+    def _changed_ns(self, key: str) -> int:
+        status = status_of(f"{self._top}/{key}")
+        return 0 if status is None else status.st_ctime_ns
 
     def _spell_names(self, folder: str, words: frozenset[str]) -> dict[str, str]:
         """The texts for `Pattern` of the undeclared names in a folder that the words spell, by some of these names."""

@@ -142,7 +142,7 @@ class InputSelector:
         scripts = {key: self._of_script(copy, key, modules) for key in keys}
         for each in scripts.values():
             found.update(each)
-            found.guesses.update(_searches_from(found.entered, each))
+            found.guesses.update(_searches_from(found.entered | each.entered, each))
         for key in self._listed_scripts(found.patterns):
             found.update(self._of_script(self._projects[0], key, modules))
         add_makefiles(found, self._projects[0])
@@ -198,7 +198,7 @@ class InputSelector:
         names = {*filter(_is_key, mentions.names - mentions.written - declared)}
         names = {name for name in names if not self._environments.above(top, name)}  # A copy would lack its packages.
         self._select_environments(use, top, declared)
-        settings = (settings_files.settings_of(mentions) | settings_files.root_markers(mentions, top)) - declared
+        settings = settings_files.settings_in(top, mentions, uses_environment=bool(step._environments)) - declared
         present = {name for name in names | settings if self._is_file(f"{top}/{name}")}
         others = [folder for folder in self._projects if folder != top]
         elsewhere = {x for x in (names | settings) - present for folder in others if self._is_file(f"{folder}/{x}")}

@@ -27,6 +27,7 @@ _OF_TOOLS = (
     _Tools(("make",), ("Makefile",)),
     _Tools(("quarto",), ("_quarto.yml",)),
 )
+_LOCK_FILES = ("uv.lock", "poetry.lock", "pdm.lock", "pixi.lock")
 _ROOT_FINDERS = ("here", "rprojroot")
 _BUILDERS = ("uv", "poetry", "pdm", "hatch")
 """These install the package of the project before they run a command."""
@@ -49,10 +50,13 @@ def add_profile(mentions: Mentions, folder: str) -> None:
         mentions.add_text(read_text(f"{folder}/{_R_PROFILE}"))
 
 
-def root_markers(mentions: Mentions, folder: str) -> set[str]:
-    """The files by which R finds the top of a project."""
-    is_searching = _R_PROFILE in settings_of(mentions) and not mentions.words.isdisjoint(_ROOT_FINDERS)
-    return {*glob.glob("*.Rproj", root_dir=folder)} if is_searching else set()
+def settings_in(folder: str, mentions: Mentions, *, uses_environment: bool) -> set[str]:
+    """As `settings_of`, with the files by which R finds the top of this project, and those that describe the packages
+    of an environment in it."""
+    files = settings_of(mentions)
+    if _R_PROFILE in files and not mentions.words.isdisjoint(_ROOT_FINDERS):
+        files.update(glob.glob("*.Rproj", root_dir=folder))
+    return files.union(_LOCK_FILES) if uses_environment else files
 
 
 def package_folders(mentions: Mentions) -> set[str]:

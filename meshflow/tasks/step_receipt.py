@@ -116,6 +116,7 @@ class StepReceipt:
             own["its stream of random numbers"] = random_streams.identity()
         inputs = staging.input_files(files.inputs, {} if self._stored is None else self._stored.inputs)
         self._withheld = staging.withheld
+        self._doubtful = staging.doubtful
         self._declared_scripts = staging.declared_scripts
         self._named_scripts = step._named_scripts
         self._reach = step._command_reach()
@@ -210,11 +211,22 @@ class StepReceipt:
         return [Dependency(Kind.READ, name, ABSENT) for name in names if name not in known]
 
     def not_supplied(self, receipt: Receipt) -> set[str]:
-        """The files of the project that the step asks for, and that the attempt with this receipt did not get."""
-        if not self._withheld:
-            return set()
+        """The files of the project that the step asks for, and that the attempt with this receipt did not get. Also
+        the newer files that it may test for."""
+        missed = {*self._withheld, *self._newer_than(receipt, self._doubtful)}
+        if not missed:
+            return missed
         read = {each.name for each in self._moved(receipt) if each.kind is Kind.READ}
-        return {key for key in self._withheld if f"{self.storage.home_folder}/{key}" not in read}
+        return {key for key in missed if f"{self.storage.home_folder}/{key}" not in read}
+
+    def _newer_than(self, receipt: Receipt, keys: Sequence[str]) -> Sequence[str]:
+        """All of them, if this host cannot tell."""
+        top = self.storage.folder
+        made = status_of(f"{top}/{min(receipt.outputs)}") if keys and top is not None and receipt.outputs else None
+        if made is None:
+            return keys
+        found = {key: status_of(f"{top}/{key}") for key in keys}
+        return [key for key, status in found.items() if status is not None and status.st_ctime_ns >= made.st_ctime_ns]
 
     def _dispensable(self, key: str, file: File) -> list[str]:
         """The declared names of an output that is temporary, or was never seen."""

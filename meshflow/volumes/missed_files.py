@@ -88,8 +88,8 @@ class MissedFiles:
         self._is_complete = False
         """Whether all names were watched."""
 
-    def record_supplied(self) -> None:
-        """Invariant 2. Call this before the files are copied."""
+    def supplied_dependencies(self) -> Iterator[Dependency]:
+        """Invariant 2. Take them before the files are copied."""
         home = str(self._storage.home_folder)
         link = run_folders.link_to(home)
         for used in self._dependencies(home):
@@ -99,7 +99,7 @@ class MissedFiles:
                 state = states.folder_state(used.name, used.detail)
             else:
                 state = states.lasting_state(used.name)
-            observer.add(used._replace(state=state))
+            yield used._replace(state=state)
 
     def _dependencies(self, home: str) -> Iterator[Dependency]:
         """Without their states."""
@@ -108,6 +108,9 @@ class MissedFiles:
                 yield Dependency(Kind.READ, f"{home}/{key}")
             elif not self._names.has_outputs(key):
                 yield Dependency(Kind.LISTED, f"{home}/{key[:-1]}")
+        for tree, suffix in {*map(_series_of, self._files.supplied)}:  # A new file may continue the series.
+            if suffix and not self._names.has_outputs(tree, suffix) and len(self._series(tree, suffix)) <= FEW_NAMES:
+                yield Dependency(Kind.LISTED, f"{home}/{tree}".removesuffix("/"), "", f"*{glob.escape(suffix)}")
         for pattern, keys in self._ambiguous.items():
             if any(key in self._files.supplied for key in keys):
                 yield Dependency(Kind.LISTED, home, "", "*".join(map(glob.escape, pattern.literals)))
@@ -249,9 +252,11 @@ class MissedFiles:
     def _rest_of_series(self, wanted: Collection[str]) -> Iterator[str]:
         """A loop that fails for each missing file would need an attempt for each."""
         for tree, suffix in {*map(_series_of, wanted)}.intersection(map(_series_of, self._files.supplied)):
-            keys = [key for key in self._names.keys_in(tree) if suffix and _series_of(key) == (tree, suffix)]
-            keys = [key for key in self._still_missing({*keys}) if not is_tree(key) and not self._is_only_named(key)]
+            keys = [key for key in self._still_missing(self._series(tree, suffix)) if not self._is_only_named(key)]
             yield from keys if len(keys) <= FEW_NAMES else ()
+
+    def _series(self, tree: str, suffix: str) -> set[str]:
+        return {key for key in self._names.keys_in(tree) if suffix and key.endswith(suffix)}
 
     def _keys_of(self, paths: Iterable[str]) -> set[str]:
         return {path.removeprefix(f"{self._top}/") for path in paths if path.startswith(f"{self._top}/")}

@@ -80,10 +80,13 @@ class ProjectNames:
         """Whether a step of the workflow may write this file."""
         return any(each.text == ALL or each.covers(key) for each in _patterns(self._step.outputs))
 
-    def has_outputs(self, tree: str) -> bool:
-        """Whether a step of the workflow may write below this folder."""
-        folder = Pattern(escape(tree))
-        return any(each.may_overlap(folder) for each in _patterns(self._step.outputs))
+    def has_outputs(self, tree: str, suffix: str = "") -> bool:
+        """Whether a step of the workflow may write below this folder; with a suffix, such a file directly in it."""
+        outputs = _patterns(self._step.outputs)
+        if suffix:
+            outputs = [each for each in outputs if each.text.count("/") <= tree.count("/")]
+        files = Pattern(f"{escape(tree)}*{escape(suffix)}" if suffix else escape(tree))
+        return any(each.may_overlap(files) for each in outputs)
 
 
 def is_hidden(key: str) -> bool:

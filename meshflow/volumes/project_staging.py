@@ -3,7 +3,9 @@
 from collections.abc import Collection, Sequence
 from contextlib import AbstractContextManager, suppress
 
+from meshflow.dependencies.observer import observer
 from meshflow.errors import MeshflowError, StopTask
+from meshflow.protocol.dependencies import Dependency
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.keys import is_tree
 from meshflow.volumes.missed_files import AttemptFiles, MissedFiles, Misses, partial_trees
@@ -22,6 +24,8 @@ class ProjectStaging(Staging):
     start_tree = ""
     """The subfolder in which its code starts."""
     _missed_files: MissedFiles
+    _dependencies: list[Dependency]
+    """Those on the supplied files. Before the check of absolute paths, they would count as uses of this host's disk."""
     _misses = Misses((), (), (), (), may_be_more=True)
 
     def watching(self) -> AbstractContextManager[None]:
@@ -38,7 +42,7 @@ class ProjectStaging(Staging):
         code = [*scripts, self.start_tree, *(key for key in self._external_inputs if key.endswith(".py"))]
         files = AttemptFiles(self._inputs, self._declared_outputs, code, trees, self._found, self.supplied)
         self._missed_files = MissedFiles(self.step, self.storage, folder, files)
-        self._missed_files.record_supplied()
+        self._dependencies = [*self._missed_files.supplied_dependencies()]
         for key in sorted(self.supplied):
             self._stage_supplied(key, folder)
         if self.supplied:
@@ -70,5 +74,6 @@ class ProjectStaging(Staging):
     def _tell_missed(self, folder: str) -> None:
         if self._misses.needed:
             raise MissingFile(self._misses.message(self._task), is_host_fault=False)
-        doubtful = self._found.doubtful if self._found is not None and self._misses.may_be_more else ()
+        observer.add(*self._dependencies)
+        doubtful = self.doubtful if self._misses.may_be_more else ()
         self._name_missed({*self.withheld, *doubtful, *self._misses.unlisted}, {*self._misses.named}, folder)

@@ -270,6 +270,11 @@ class Staging:
         self._found = found
         return found.keys
 
+    @property
+    def doubtful(self) -> Sequence[str]:
+        """Some undeclared files of the project, if the step tests for names that it computes."""
+        return () if self._found is None else self._found.doubtful
+
     def watching(self) -> AbstractContextManager[None]:
         """Within `folder`: the code of the step runs within this block."""
         return nullcontext()

@@ -438,11 +438,14 @@ def test_a_step_on_another_host_is_told_of_a_missed_file_above_the_project(proje
 
     @workflow
     def main():
-        above()
+        ShellTask("gain", "cat `echo niag | rev` > copy; uname -n >> MARKS/gain", outputs=["copy"])()
+        return above()
     """
-    project.create(source, {"../x": ""})
-    project.submit(first_on_other=["above"])
+    project.create(source.replace("MARKS", str(project.marks)), {"../x": "", "gain": "3"})
+    project.submit(first_on_other=["above", "gain"])
     assert project.hosts_of("above") == ["other"]
+    assert "have changed" not in project.said
+    assert (project.on("home") / "copy").read_text() == "3"
     assert "above (../x)" in project.said
 
 

@@ -32,6 +32,7 @@ FILES = {
     "parts.sh": 'cat "$1"_*.dat || true',
     "tools/all.R": "for (f in list.files(pattern = '[.]R$')) source(f)",
     "tools/here.sh": "cat *.cal || true",
+    "tools/here.py": "import glob, os\nos.chdir(os.path.dirname(__file__))\nprint(glob.glob('*.cal'))",
     "tools/a.cal": "cal\n",
     "runs/one/a": "",
     **{f"in/c{at}.dat": f"{at}" for at in range(1, 9)},
@@ -58,6 +59,7 @@ COMMANDS = {
     "with_outputs": f"cat {computed('data/raw')} || true",
     "series": "p=in/c; for at in 1 2 3 4 5 6 7 8; do cat $p$at.dat || exit; done",
     "subfolder": "cd tools && sh here.sh",
+    "chdir": f"{sys.executable} tools/here.py",
     "runs": "ls runs",
     "pattern": "sh parts.sh s1",
     "python": f"{sys.executable} -c \"import os; print(os.path.lexists('niag'[::-1]))\"",
@@ -119,6 +121,16 @@ def test_a_new_optional_script_or_file_repeats_the_step(client, top):
     completed(run(client, top))
     assert outputs(top) == {"shell": b"2\n", "python": b"True\n"}
     assert not ran(completed(run(client, top)))
+
+
+def test_a_new_file_with_a_computed_name_repeats_the_step_or_is_named(client, top):
+    write(top, {"test.sh": f"name={computed('late')}\nif [ -f $name ]; then echo yes; fi"})
+    series = step("series", f"cat {computed('in/c1.dat')} {computed('in/c9.dat')} || true")
+    assert "have not got" not in notes(run(client, top, series, step("test", "sh test.sh")))
+    assert notes(run(client, top)) == "[]"
+    write(top, {"in/c9.dat": "9", "late": ""})
+    assert "has: test (in/c9.dat, late);" in notes(run(client, top))
+    assert outputs(top)["series"] == b"19"
 
 
 def test_a_notebook_in_its_own_folder_misses_nothing(client, top):
