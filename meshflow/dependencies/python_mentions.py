@@ -28,6 +28,7 @@ _CHANGE_FOLDER = "chdir"
 _START_FOLDER = "cwd"
 _WRITING = ("write_text", "write_bytes", "to_csv", "savefig")
 _MAKING = ("mkdir", "makedirs")
+_REMOVING = ("remove", "unlink", "rmtree", "rmdir")
 _COPY_FOLDER = "copytree"
 _TEMPLATE_LOADERS = ("FileSystemLoader", "TemplateLookup")
 _FOLDER_KEYWORDS = ("searchpath", "directories")
@@ -193,6 +194,8 @@ class _PythonReader(ast.NodeVisitor):
             )
         elif name in _MAKING:
             self._found.made_folders.add(posixpath.normpath(first if first.replace(UNKNOWN, "") else owner))
+        elif name in _REMOVING:
+            self._found.removed.add(posixpath.normpath(first or owner))
         elif name == _COPY_FOLDER and call.args[1:]:
             self._found.made_folders.add(posixpath.normpath(self._value(call.args[1])))
         elif name in _WRITING:

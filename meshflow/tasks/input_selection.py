@@ -251,7 +251,7 @@ class InputSelector:
     def _own_names(self, top: str, use: _Use) -> list[str]:
         """For `Wanted.own`."""
         keys = {*filter(_is_key, use.mentions.made_folders | use.mentions.written | use.mentions.removed)} - {"", "."}
-        files = [key for key in keys if self._is_file(f"{top}/{key}") and not self._is_declared(escape(key))]
+        files = [key for key in keys & use.mentions.removed if self._is_file(f"{top}/{key}")]
         return sorted([*files, *(f"{key}/" for key in keys if self._is_folder(f"{top}/{key}"))])
 
     def _add_reader(self, use: _Use, folder: str) -> None:

@@ -62,7 +62,7 @@ class Wanted(NamedTuple):
     doubtful: tuple[str, ...] = ()
     """Files of the project that it may test for. They are named if its lookups cannot be watched."""
     own: tuple[str, ...] = ()
-    """The files and folders of the project whose names it creates or removes itself."""
+    """The folders of the project that it creates or removes itself, and the files that it removes."""
 
     @property
     def needs_volume(self) -> bool:
