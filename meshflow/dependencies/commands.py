@@ -34,6 +34,7 @@ _IMPLIED = {
     "snakemake": ("Snakefile",),
     **dict.fromkeys(("R", "Rscript"), (".Rprofile", ".Renviron")),
     "uv": ("pyproject.toml", "uv.lock"),
+    "git": (".git/HEAD", ".git/logs/HEAD", ".git/packed-refs", ".git/refs/tags"),
 }
 """The files that programs read from the working directory."""
 _OF_PACKAGES = {

@@ -339,6 +339,8 @@ def _record_command(recording: Recording, words: Sequence[str], folder: str, env
         else:  # It may be about to write one, and a pattern may match in another folder.
             if referenced.patterns:
                 recording.events += _current_folder(POSSIBLE)
+            elif states.is_in_project:  # Another project may have a file that the program has looked for in vain.
+                recording.events += _current_folder(INCIDENTAL)
             recording.conditions.append((is_used, current[0]))
     if referenced.imports_anything and not recording.has_known_modules:
         recording.events.extend(modules.snapshot_modules(CodeVersion.active()))
@@ -347,15 +349,21 @@ def _record_command(recording: Recording, words: Sequence[str], folder: str, env
 def _has_relative_paths(referenced: NamedFiles, words: Sequence[str], environment: Any) -> bool:
     """Whether a command names something that exists, and that it would not name in another folder."""
     named = filter(dependency_name, (*referenced.paths, *referenced.code, *referenced.logs))
+    relative = (path for path in named if path not in referenced.absolute)
     found = {
         # Scripts are full of what looks like a pattern, such as `sys.argv[0]`.
         *(each for each in referenced.patterns if os.path.basename(each) in " ".join(words) or any(glob.iglob(each))),
-        *(path for path in named if path not in referenced.absolute and states.status_of(path)),
+        *(path for path in relative if states.status_of(path) or _is_unseen(path)),
     }
     if not found:
         return False
     elsewhere = commands.parse_command(words, _NOWHERE, environment)
     return bool(found.difference(elsewhere.paths, elsewhere.code, elsewhere.logs, elsewhere.patterns))
+
+
+def _is_unseen(path: str) -> bool:
+    """Whether the project has what this path in the node's folder would mean there."""
+    return bool(states.unseen_names) and os.path.relpath(path).partition("/")[0] in states.unseen_names
 
 
 def _current_folder(detail: str = "") -> list[Dependency]:

@@ -69,7 +69,7 @@ _COMPUTED_TEST_IN_CODE = re.compile(
 )
 _COMPUTED_TEST_IN_SHELL = re.compile(r"""(?:\[|\btest)\s+(?:!\s+)?-[efdsrL]\s+"?\$(?:\{?\w+\}?"?\s|\(|\S*/)""")
 """These leave out a path with a fixed start, or a fixed ending alone, whose files a step gets."""
-_INSISTS = re.compile(r"\b(?:stop|stopifnot|assert|abort|error|die|quit|exit|mkdir|dir[._]create)\b")
+_INSISTS = re.compile(r"\b(?:stop|stopifnot|assert|abort|error|die|quit|exit|rm|mkdir|dir[._]create)\b")
 
 
 @dataclass(slots=True)

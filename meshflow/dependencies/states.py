@@ -129,6 +129,10 @@ def folder_state(path: str, patterns: str = "", among: Container[str] | None = N
 
 stand_ins: dict[str, str] = {}
 """The project for which each stand-in of this process stands (`processes/runner/stand_in.py`)."""
+is_in_project = False
+"""Whether the running task has started in its project, or in a stand-in for it."""
+unseen_names: frozenset[str] = frozenset()
+"""The names at the top of the project, if the task has started in its node's folder because it cannot move."""
 
 
 def entries_of(path: str) -> list[os.DirEntry[str]]:

@@ -20,7 +20,7 @@ from pathlib import PurePath
 from typing import Any, NamedTuple
 
 from meshflow.dependencies.check import View
-from meshflow.dependencies.states import status_of
+from meshflow.dependencies.states import file_state, status_of
 from meshflow.fingerprints.digest import digest_of
 from meshflow.fingerprints.reach import reaching
 from meshflow.ids import short_digest
@@ -44,6 +44,8 @@ Outputs = dict[str, tuple[FileRef, ...]]
 
 _SCALARS = (str, int, float, bool, type(None))
 _DIGITS = 24
+_SIZE_AND_TIME = "0 0"
+"""A state in this form asks a server for the same form."""
 _UNSEEN = "0" * 32
 """The beginning of the checksum of an output that was gone when its step was adopted."""
 DAMAGED = "its receipt is damaged"
@@ -219,14 +221,18 @@ class StepReceipt:
         read = {each.name for each in self._moved(receipt) if each.kind is Kind.READ}
         return {key for key in missed if f"{self.storage.home_folder}/{key}" not in read}
 
-    def _newer_than(self, receipt: Receipt, keys: Sequence[str]) -> Sequence[str]:
-        """All of them, if this host cannot tell."""
-        top = self.storage.folder
-        made = status_of(f"{top}/{min(receipt.outputs)}") if keys and top is not None and receipt.outputs else None
-        if made is None:
-            return keys
-        found = {key: status_of(f"{top}/{key}") for key in keys}
-        return [key for key, status in found.items() if status is not None and status.st_ctime_ns >= made.st_ctime_ns]
+    def _newer_than(self, receipt: Receipt, keys: Sequence[str]) -> list[str]:
+        if not keys or not receipt.outputs:
+            return []
+        made_ns = self._modified_ns(min(receipt.outputs))
+        return [key for key in keys if 0 < made_ns <= self._modified_ns(key)]
+
+    def _modified_ns(self, key: str) -> int:
+        """0: there is no such file."""
+        path = f"{self.storage.home_folder}/{key}"
+        link = run_folders.link_to(self.storage.home_folder)
+        state = file_state(path, -1) if link is None else link.state_of(Dependency(Kind.READ, path, _SIZE_AND_TIME))
+        return int(state.split()[1]) if " " in state else 0
 
     def _dispensable(self, key: str, file: File) -> list[str]:
         """The declared names of an output that is temporary, or was never seen."""

@@ -111,7 +111,13 @@ class ImplicitInputs:
         self._storage = storage
         self._listings = [each for each in map(Pattern, wanted.patterns) if self._is_for_declared(each)]
         for name in dict.fromkeys(
-            (*wanted.settings, *wanted.names, *self._sidecars(inputs), *self._for_row(inputs, outputs))
+            (
+                *wanted.settings,
+                *wanted.names,
+                *_journals(wanted.names),
+                *self._sidecars(inputs),
+                *self._for_row(inputs, outputs),
+            )
         ):
             self._add_name(name)
         self._add_listed(inputs)
@@ -289,6 +295,11 @@ def _size_bytes(storage: Storage, key: str) -> int:
         return 0 if state is None else state.size
     found = status_of(f"{storage.folder}/{key}")
     return 0 if found is None else found.st_size
+
+
+def _journals(names: Collection[str]) -> list[str]:
+    """SQLite may have the last commits to a database only in such a file."""
+    return [f"{name}-wal" for name in names if name.endswith((".db", ".sqlite", ".sqlite3"))]
 
 
 def _identifying_parts(key: str) -> set[str]:

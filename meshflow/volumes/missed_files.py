@@ -100,6 +100,9 @@ class MissedFiles:
             else:
                 state = states.lasting_state(used.name)
             yield used._replace(state=state)
+            if link is not None and used.kind is Kind.LISTED:  # The record would take them from this host's own disk.
+                entries = (Dependency(Kind.READ, f"{used.name}/{name}") for name in state.splitlines())
+                yield from (each._replace(state=link.state_of(each)) for each in entries)
 
     def _dependencies(self, home: str) -> Iterator[Dependency]:
         """Without their states."""

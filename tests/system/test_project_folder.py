@@ -449,7 +449,56 @@ def test_a_step_on_another_host_is_told_of_a_missed_file_above_the_project(proje
     assert "above (../x)" in project.said
 
 
+def test_no_command_has_the_cached_result_of_another_project(mesh, project):
+    source = """
+    @task(cache=True)
+    def look():
+        note("look")
+        return os.popen("cat local.cfg || echo default; git describe --tags").read().split()
+
+    @workflow
+    def main():
+        return look()
+    """
+    project.create(source, {})
+    assert project.submit(first_on_other=["look"]) == ["default"]
+    assert project.submit() == ["default"]
+    assert project.hosts_of("look") == ["other"]
+    assert MOVED not in project.said
+
+    other = Project(mesh)
+    other.marks = project.marks  # So it has the same code.
+    other.create(source, {"local.cfg": "3\n"})
+    git = ["git", "-C", str(other.on("home")), "-c", "user.name=test", "-c", "user.email=test@example.org"]
+    subprocess.run([*git, "init", "-q"], check=True)
+    for tag in ("v1", "v2"):
+        subprocess.run([*git, "commit", "-q", "--allow-empty", "-m", tag], check=True)
+        subprocess.run([*git, "tag", tag], check=True)
+        assert other.submit() == ["3", tag]
+
+
 # --- the folder of a node ---
+
+
+@pytest.mark.parametrize(
+    "code", ["subprocess.getoutput('cat k.txt')", "__import__('matplotlib').rcParams['font.size']"]
+)
+def test_a_task_that_cannot_move_is_told_of_what_its_program_or_package_has_missed(project, code):
+    source = f"""
+    import subprocess
+
+    @task(queue="far")
+    def read():
+        return {code}
+
+    @workflow
+    def main():
+        return read()
+    """
+    project.create(source, {"k.txt": "1", "matplotlibrc": "font.size: 7"})
+    project.submit()
+    assert IN_NODE_FOLDER in project.said
+
 
 READING = """
     @task(queue={queue!r})

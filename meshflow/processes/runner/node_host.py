@@ -137,7 +137,8 @@ def _with_settings(body: Callable[[], T], settings: Mapping[str, str]) -> T:
     finally:
         for package, path in settings.items():
             if package in sys.modules:
-                observer.add(Dependency(Kind.CWD, os.path.dirname(path), "", INCIDENTAL))
+                folder, name = os.path.split(path)
+                observer.add(Dependency(Kind.CWD, folder, "", "" if name in states.unseen_names else INCIDENTAL))
                 if states.status_of(path) is None:
                     observer.add(Dependency(Kind.EXISTS, path, ABSENT))
                 else:

@@ -1,6 +1,8 @@
 """In a task process: the folder in which each task starts (`docs/internals/project-folder.md`)."""
 
 import os
+from collections.abc import Container
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -9,7 +11,7 @@ from meshflow.attempts.run_client import RunClient
 from meshflow.dependencies import states
 from meshflow.dependencies.observer import observer
 from meshflow.errors import MeshflowError
-from meshflow.ids import workflow_of
+from meshflow.ids import RunId, workflow_of
 from meshflow.packing.bundles import Bundle
 from meshflow.processes.runner import task_folders
 from meshflow.processes.runner.folder_note import may_name, missing_paths
@@ -43,7 +45,7 @@ class StartFolder:
         self.project_path = ""
         """Empty: it is not in the project either."""
         self.settings: dict[str, str] = {}
-        """The paths for `READ_ON_IMPORT` in the project, by package."""
+        """The paths for `READ_ON_IMPORT` in the start folder, by package."""
         self.project: Project | None = None
         """That of the running task, wherever it has started."""
         self.is_on_other_host = False
@@ -54,6 +56,8 @@ class StartFolder:
         self._may_fall_back = False
         self._own_guard: ProjectGuard | None = None
         self._guarded_run = ""
+        self._named_run = ""
+        self._names: frozenset[str] = frozenset()
 
     def enter(self, bundle: Bundle, job: SingleJob, node: NodeLink, client: RunClient) -> AttemptEnd | None:
         """Before the task of a job is loaded. Returns the end of its attempt if it cannot start on this host."""
@@ -64,6 +68,7 @@ class StartFolder:
         self.guard = None
         self.project_path = ""
         self.settings = {}
+        states.unseen_names = frozenset()
         self._may_fall_back = not bundle.folder
         project = bundle.project
         self.project = project
@@ -73,13 +78,17 @@ class StartFolder:
             folders = RunFolders(project.bound_folders, task_folders.access_without_waiting(node))
             if folders.sees_all and os.access(f"{project.path}/.", os.X_OK):
                 self.project_path = project.path
-                self.settings = _settings_in(project.path)
+                self.settings = _settings_in(project.path, READ_ON_IMPORT)
                 folder = project.path
             elif start is not Start.ANYWHERE:
                 self.guard = None if start is Start.PROJECT else self._guard_for(job, folders, client)
                 if self.guard is None:
                     return _NOT_STARTED
                 folder = self.guard.stand_in.path
+            elif not bundle.folder:
+                states.unseen_names = self._names_of_project(job, client)
+                self.settings = _settings_in(folder, states.unseen_names)
+        states.is_in_project = self.guard is not None or bool(self.project_path)
         bundle.enters_folder = self.guard is None and start is not Start.NODE_FOLDER
         self._state.move_to(folder)
         self._entered = bundle, start, job.attempt.run
@@ -91,8 +100,7 @@ class StartFolder:
         if self._own_guard is not None and self._guarded_run == run:
             return self._own_guard
         try:
-            stored = client.ask(GetBlob(run, "workflow"))
-            spec = wire.decode(WorkflowSpec, stored) if isinstance(stored, bytes) else None
+            spec = _spec_of(run, client)
             if spec is None or spec.project is None:
                 return None
             guard = self.guard_of(spec.project, folders)
@@ -102,6 +110,16 @@ class StartFolder:
             guard.update_names()
         self._guarded_run = run
         return guard
+
+    def _names_of_project(self, job: SingleJob, client: RunClient) -> frozenset[str]:
+        run = workflow_of(job.attempt.run)
+        if self._named_run != run:
+            self._named_run = run
+            self._names = frozenset()
+            with suppress(MeshflowError):
+                spec = _spec_of(run, client)
+                self._names = frozenset(map(os.fsdecode, spec.project.names if spec and spec.project else ()))
+        return self._names
 
     def guard_of(self, project: Project, folders: RunFolders) -> "ProjectGuard":
         """The guard of this process, for a project with these folders. Raises OSError: no use can be noticed."""
@@ -185,8 +203,13 @@ def unseen_paths(project: Project, folders: RunFolders) -> list[str]:
     return [each.path for each in folders.folders if folders.link(each.path)] + aliases
 
 
-def _settings_in(folder: str) -> dict[str, str]:
-    return {package: f"{folder}/{name}" for name, package in READ_ON_IMPORT.items()}
+def _spec_of(run: RunId, client: RunClient) -> WorkflowSpec | None:
+    stored = client.ask(GetBlob(run, "workflow"))
+    return wire.decode(WorkflowSpec, stored) if isinstance(stored, bytes) else None
+
+
+def _settings_in(folder: str, names: Container[str]) -> dict[str, str]:
+    return {package: f"{folder}/{name}" for name, package in READ_ON_IMPORT.items() if name in names}
 
 
 def _names_on_server(folders: RunFolders, path: str) -> list[str]:

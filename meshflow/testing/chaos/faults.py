@@ -353,6 +353,9 @@ def _hide_data(host: Host) -> _Pair:
     return prove, lambda: away.rename(folder)
 
 
+_FILL_ATTEMPTS = 3
+
+
 def _fill(host: Host) -> _Pair:
     filler = host.folder / "filler"
     if host.store_path.exists() and not host.host.has_real_disk:
@@ -362,9 +365,11 @@ def _fill(host: Host) -> _Pair:
     def prove() -> Proof:
         # Space that a node has freed meanwhile is filled first. Then the next byte must be refused.
         try:
-            _write_until_full(filler)
-            with (host.folder / "probe").open("wb", buffering=0) as file:
-                file.write(b"x")
+            for _ in range(_FILL_ATTEMPTS):  # It may free more between these two writes.
+                _write_until_full(filler)
+                with (host.folder / "probe").open("wb", buffering=0) as file:
+                    file.write(b"x")
+                (host.folder / "probe").unlink()
         except OSError as problem:
             return problem.errno == errno.ENOSPC, f"a byte written to the disk of {host.name}: {problem.strerror}"
         return False, f"a byte could be written to the disk of {host.name}"
