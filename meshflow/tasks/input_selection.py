@@ -27,7 +27,7 @@ from meshflow.tasks.environment_selection import EnvironmentSelector
 from meshflow.tasks.repository_use import uses_repository, warn_of_missing_repository
 from meshflow.tasks.value_selection import ValueUses, condensed, value_uses
 from meshflow.volumes.implicit_inputs import MAX_FILES
-from meshflow.volumes.keys import ALL, RESERVED, is_outside, is_tree
+from meshflow.volumes.keys import ALL, RESERVED, is_outside, is_scratch, is_tree
 from meshflow.volumes.patterns import Pattern, escape
 from meshflow.volumes.places import folder_of
 
@@ -104,12 +104,14 @@ class InputSelector:
         self._condensed_outputs = {*condensed(written)}
         self._project_outputs = tuple(sorted(self._condensed_outputs))
         pattern_counts = Counter(text for use in uses for text in use.mentions.patterns)
+        with_scratch = [use for use in uses if use.step._scratch]
         script_counts = Counter(key for use in uses for key in use.scripts)
         for use in uses:
             for key, shared in use.scripts.items():
                 if script_counts[key] > 1:
                     self._drop_files_of_others(use.mentions, shared)
-            self._select(use, {text for text in use.mentions.patterns if pattern_counts[text] == 1})
+            required = {text for text in use.mentions.patterns if pattern_counts[text] == 1}
+            self._select(use, required, _scratch_of_others(use, required, with_scratch))
         asking_git = [use.step.name for use in uses if uses_repository(use.mentions, use.inputs)]
         warn_of_missing_repository(asking_git, self._projects[0])
 
@@ -179,7 +181,7 @@ class InputSelector:
             return [key for key, each in self._outputs.items() if key == ALL or each.may_overlap(pattern)]
         return [key for key, each in self._outputs.items() if key == ALL or each.covers(text)]
 
-    def _select(self, use: _Use, required: set[str]) -> None:
+    def _select(self, use: _Use, required: set[str], discarded: set[str]) -> None:
         step = use.step
         mentions = use.mentions
         volume = folder_of(step.volume)
@@ -221,6 +223,7 @@ class InputSelector:
         templates = use.values.templates
         wanted = (*asked, *listed, *settings, *hidden, *guesses, *spelled.templates, *(patterns - {EVERYTHING}))
         doubtful, maybe_missed = _doubts(computed, use, [*wanted, *(f"*{each}" for each in endings)], required)
+        doubtful |= discarded
         own = self._own_names(top, use)
         if not (wanted or endings or templates):
             step._take_wanted(unavailable=sorted(elsewhere | excess | doubtful), doubtful=maybe_missed, own=own)
@@ -304,6 +307,23 @@ def _doubts(
     unnoticed.update(computed.unclaimed(mentions.top_globs.difference(supplied)))
     tested = [] if use.step._trace else computed.maybe_missed(mentions, supplied, use.inputs)
     return unnoticed.union(tested if mentions.searches_top else ()), tested
+
+
+def _scratch_of_others(use: _Use, patterns: Iterable[str], others: Sequence[_Use]) -> set[str]:
+    """Those of its patterns that search a folder in which only other steps write, and whose files they discard."""
+
+    def writes_in(each: _Use, tree: str) -> bool:
+        paths = each.mentions.written | each.mentions.made_folders | each.mentions.guesses
+        return any(f"{path}/".startswith(tree) for path in paths)
+
+    declared = use.inputs | use.outputs
+    searched = {text: Pattern(text).top for text in patterns if not any(map(Pattern(text).covers, declared))}
+    return {
+        text
+        for text, tree in searched.items()
+        if tree and tree not in declared and not writes_in(use, tree)
+        if any(is_scratch(text, each.step._scratch) and writes_in(each, tree) for each in others)
+    }
 
 
 def _searches_from(folders: Iterable[str], script: Mentions) -> set[str]:

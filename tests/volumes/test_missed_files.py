@@ -161,6 +161,17 @@ def test_a_listing_beside_an_input_names_what_it_has_lacked(client, top):
     assert "has: f (in/c1.dat, " in said
 
 
+def test_a_step_that_searches_the_scratch_of_another_one_is_told(client, top):
+    first = step("first", "mkdir -p logs && echo new > logs/a.log", "scratch=['logs/']")
+    assert "later (logs/*.log)" in notes(run(client, top, first, step("later", "cat logs/*.log || true")))
+
+
+def test_a_step_that_removes_a_later_output_is_kept(client, top):
+    write(top, {"data/clean": "old"})
+    assert notes(run(client, top, step("first", "rm -f data/clean", "inputs=['data/raw']"), WRITER)) == "[]"
+    assert not ran(completed(run(client, top)))
+
+
 def test_words_of_the_code_and_files_of_other_rows_are_not_missed(client, top):
     write(top, {f"rows/{at}.txt": "" for at in range(8)} | {"say.sh": "echo 'data' \"masks\" > /dev/null; echo 1"})
     said = notes(
