@@ -133,11 +133,11 @@ class ImplicitInputs:
         """The folders in which it would find nothing anyway."""
         return {tree for key in (*self._absent, *self._searched) for tree in trees_of(key)}
 
-    @property
-    def searched_folders(self) -> set[str]:
-        """Those that its code is known to list."""
-        texts = (*self._wanted.patterns, *self._wanted.guesses)
-        return {*self.listed_folders, *(Pattern(text).top for text in texts if not is_tree(text))}
+    def is_searched(self, tree: str) -> bool:
+        """Whether its code is known to list this folder."""
+        texts = (text for text in (*self._wanted.patterns, *self._wanted.guesses) if not is_tree(text))
+        folders = (Pattern(text[: text.rfind("/") + 1]) for text in texts)
+        return tree in self.listed_folders or any(each.match(tree) for each in folders)
 
     @property
     def empty_folders(self) -> set[str]:

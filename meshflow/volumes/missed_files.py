@@ -162,9 +162,10 @@ class MissedFiles:
         """Those of which a listing would be a surprise. Python lists the folders of its modules."""
         if not lookup_watch.sees_listings(self._top):
             return []
-        expected = set() if self._files.implicit is None else self._files.implicit.searched_folders
-        expected.update(tree for key in self._files.code for tree in trees_of(key)[-1:])
-        return [tree for tree in self._upper_trees() if tree not in expected]
+        implicit = self._files.implicit
+        of_code = {tree for key in self._files.code for tree in trees_of(key)[-1:]}
+        trees = (tree for tree in self._upper_trees() if tree not in of_code)
+        return [tree for tree in trees if implicit is None or not implicit.is_searched(tree)]
 
     def _upper_trees(self) -> list[str]:
         partial = {*self._files.partial_trees, *self._empty_trees}.difference(self._supplied_trees)
