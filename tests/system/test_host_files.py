@@ -1,6 +1,7 @@
 """Absolute paths that lead to the own disk of another host: a copy of the project, a folder beside it, or any other."""
 
 import importlib.util
+import os
 
 import pytest
 
@@ -289,7 +290,8 @@ def test_a_file_above_the_working_folder_is_named_and_removed(project):  # noqa:
     code = "os.makedirs('../figout'); open('../figout/x.txt', 'w'); result = 'a'"
     assert run_step(project, code, queue="far") == "a"
     assert "../figout/x.txt" in project.said
-    assert not [*project.hosts["other"].tmp.rglob("figout")]
+    walked = os.walk(project.hosts["other"].tmp)  # `rglob` raises if an ending process removes its folder meanwhile.
+    assert not [top for top, folders, _ in walked if "figout" in folders]
 
 
 def test_the_root_folder_is_no_data():

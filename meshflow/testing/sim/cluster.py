@@ -9,6 +9,7 @@ assert cluster.run_until_final(10.0)
 check_all(cluster)
 """
 
+import math
 import random
 from collections.abc import Callable, Sequence
 from dataclasses import replace
@@ -145,6 +146,11 @@ class Cluster:
         dags = {run: dag for node in self.alive() for run, dag in self.nodes[node].core.owner.dags.items()}
         waits = {run: dag.scheduler.value_waits for run, dag in dags.items()}
         return {workflow_of(run) for run, each in waits.items() if each is not None and each.holds_value}
+
+    def runs_that_await_cancelled_attempts(self) -> set[RunId]:
+        """The workflow runs in which a caller waits for a node to report the end of a cancelled call."""
+        dags = {run: dag for node in self.alive() for run, dag in self.nodes[node].core.owner.dags.items()}
+        return {workflow_of(run) for run, dag in dags.items() if dag._attempts.dying.give_up_at < math.inf}
 
     def status(self, node: NodeId) -> NodeStatus:
         """What a node would tell a client now."""

@@ -7,6 +7,7 @@ import random
 from dataclasses import dataclass, fields
 from functools import partial
 
+from meshflow.core.owner import dying_attempts
 from meshflow.ids import RunId
 from meshflow.protocol.records import State
 from meshflow.store.base import Store
@@ -154,7 +155,9 @@ class Simulation:
         healed_at = cluster.now
         cluster.run_until_final(FINAL_S)
         open_runs = {run for run in cluster.accepted if not cluster.record(run).state.is_final}
-        if open_runs and open_runs <= cluster.runs_that_hold_values():
+        if open_runs and open_runs <= cluster.runs_that_await_cancelled_attempts():
+            cluster.run_until_final(dying_attempts.PATIENCE_S)
+        elif open_runs and open_runs <= cluster.runs_that_hold_values():
             cluster.run_until_final(HELD_VALUE_S)
         self.final_s = cluster.now - healed_at
         check_all(cluster)
