@@ -333,6 +333,8 @@ def _record_command(recording: Recording, words: Sequence[str], folder: str, env
     if recording.is_traced and referenced.code:
         recording.events.append(Dependency(Kind.UNKNOWN, "a program that subprocess has not started is not traced"))
     if not os.path.isabs(folder) and (current := _current_folder()):
+        if states.is_in_project:
+            recording.add_optional_files(referenced, absolute)
         is_used = partial(_has_relative_paths, referenced, words, dict(environment))
         if is_used():
             recording.events += current

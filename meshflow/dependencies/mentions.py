@@ -69,6 +69,9 @@ _COMPUTED_TEST_IN_CODE = re.compile(
 )
 _COMPUTED_TEST_IN_SHELL = re.compile(r"""(?:\[|\btest)\s+(?:!\s+)?-[efdsrL]\s+"?\$(?:\{?\w+\}?"?\s|\(|\S*/)""")
 """These leave out a path with a fixed start, or a fixed ending alone, whose files a step gets."""
+_APPENDS_IN_CODE = re.compile(r"\bappend\s*=\s*T")
+_RESOLVES_IN_CODE = re.compile(r"\b(?:normalizePath|Sys[.]readlink|path_real|realpath|readlink)\(")
+_RESOLVING_PROGRAMS = ("realpath", "readlink")
 _INSISTS = re.compile(r"\b(?:stop|stopifnot|assert|abort|error|die|quit|exit|rm|mkdir|dir[._]create)\b")
 
 
@@ -90,6 +93,8 @@ class Mentions:
     listed: set[str] = field(default_factory=set)
     """The texts in its lists and large tables. As in a configuration file, they may be the files of many steps."""
     written: set[str] = field(default_factory=set)
+    appended: set[str] = field(default_factory=set)
+    """Patterns for the files that it extends, without having written or removed them before."""
     made_folders: set[str] = field(default_factory=set)
     removed: set[str] = field(default_factory=set)
     entered: set[str] = field(default_factory=set)
@@ -119,6 +124,8 @@ class Mentions:
     """Whether code other than Python, whose lookups are observed, goes on without a file whose name it computes."""
     searches_top: bool = False
     """Whether it lists its start folder to choose files there."""
+    resolves_links: bool = False
+    """Whether it asks for the target of a path, other than that of its own script."""
 
     def update(self, other: "Mentions") -> None:
         """Add those of a script that the code uses."""
@@ -130,6 +137,7 @@ class Mentions:
         self.endings |= other.endings
         self.listed |= other.listed
         self.written |= other.written
+        self.appended |= other.appended
         self.made_folders |= other.made_folders
         self.removed |= other.removed
         self.words |= other.words
@@ -144,6 +152,13 @@ class Mentions:
         self.lists_computed_folder |= other.lists_computed_folder
         self.has_optional_file |= other.has_optional_file
         self.searches_top |= other.searches_top
+        self.resolves_links |= other.resolves_links
+
+    def add_appended(self, text: str) -> None:
+        """Add a path to which the code appends, before it is added to `written`. It may have `UNKNOWN` parts."""
+        path = posixpath.normpath(text)
+        if {path, _normalized(path)}.isdisjoint(self.written | self.removed):
+            self.appended.update(filter(None, [_normalized(_COMPUTED.sub("*", path))]))
 
     def add_path(self, text: str) -> None:
         """Add a text that may be a path or a pattern, and may have `UNKNOWN` parts."""
@@ -214,6 +229,9 @@ class Mentions:
                 self.has_optional_file = True
         self.tolerates_missing_files |= bool(_TEST_IN_CODE.search(text))
         self.has_optional_file |= _has_optional_file(_COMPUTED_TEST_IN_CODE, text)
+        self.resolves_links |= bool(_RESOLVES_IN_CODE.search(text))
+        if _APPENDS_IN_CODE.search(text):
+            self.appended.add(EVERYTHING)
 
 
 class CommandMentions:
@@ -224,7 +242,8 @@ class CommandMentions:
         self.found = Mentions(follows_names=False)
         self._folders = [folder]
         self._is_predictable = True
-        """Whether no command so far may have made a script, or changed the folder."""
+        """Whether no command so far may have made a script, or changed to a folder that is not known."""
+        self._has_subshell = False
 
     def read(self, commands: Iterable[str | Sequence[str]]) -> Mentions:
         """The mentions of these texts for the shell, or lists of arguments."""
@@ -243,12 +262,13 @@ class CommandMentions:
             return
         self.found.tolerates_missing_files |= bool(_TEST_IN_SHELL.search(text.source))
         self.found.has_optional_file |= _has_optional_file(_COMPUTED_TEST_IN_SHELL, text.source)
+        self._has_subshell |= any(sign in text.source for sign in "(`")
         parsed = outline(text.source)
         for call in (*parsed.calls, *parsed.loose_calls):
             for operator, word in call.redirections:
                 for target in expand(word, text.values, {}):
                     if ">" in operator:
-                        self._add_written(target.text)
+                        self._add_written(target.text, is_appended=">>" in operator)
                     elif operator == "<":
                         self._add_argument(target)
             for word in call.others:
@@ -295,8 +315,10 @@ class CommandMentions:
             for option, pattern in pairwise(rest):
                 if option == "-name":
                     self.found.add_pattern(posixpath.join(self._folders[-1], "**", pattern))
+        if name in _RESOLVING_PROGRAMS:
+            self.found.resolves_links |= not all(word.endswith(SUFFIXES) for word in operands)
         for word in _outputs(name, rest):
-            self._add_written(word)
+            self._add_written(word, is_appended=name == "tee" and "-a" in rest and word in operands)
         if name in SHELLS and "-c" in rest[:-1]:
             self._add_shell(rest[rest.index("-c") + 1])
             return
@@ -307,11 +329,16 @@ class CommandMentions:
     def _add_started_script(self, program: str, arguments: list[str]) -> None:
         if os.path.basename(program) == "uv" and arguments[:1] == ["run"] and arguments[1:]:
             program, *arguments = ["python", *arguments[1:]] if arguments[1].endswith(".py") else arguments[1:]
-        script = _normalized(_COMPUTED.sub("*", _started_script(program, arguments)))
+        started = _started_script(program, arguments)
+        script = started and _normalized(_COMPUTED.sub("*", posixpath.join(self._folders[-1], started)))
         is_known = script and not _WILDCARDS.search(script) and not script.startswith("../")
         if self._is_predictable and is_known and script not in self.found.written:
             self.found.started_scripts.append(script)
-        self._is_predictable &= os.path.basename(program) in _MAKING_NO_SCRIPT
+        if program == "cd":
+            is_plain = len(arguments) == 1 and _normalized(arguments[0]) and not _COMPUTED.search(arguments[0])
+            self._is_predictable &= bool(is_plain) and len(self._folders) == 1 and not self._has_subshell
+        else:
+            self._is_predictable &= os.path.basename(program) in _MAKING_NO_SCRIPT
 
     def _add_argument(self, argument: Argument) -> None:
         text = argument.text
@@ -333,11 +360,19 @@ class CommandMentions:
         if _IMPORT.search(text):
             self.found.inline_python.add(text)
 
-    def _add_written(self, word: str) -> None:
+    def _add_written(self, word: str, *, is_appended: bool = False) -> None:
+        if is_appended:
+            self.found.add_appended(posixpath.join(self._folders[-1], word))
         self.found.written.update(self._located(word))
 
     def _located(self, word: str) -> list[str]:
         return [_normalized(posixpath.join(folder, word)) for folder in self._folders]
+
+
+def is_plain_program(word: str) -> bool:
+    """Whether this program opens only the files that its command or its script names."""
+    name = os.path.basename(word)
+    return name in _PLAIN_PROGRAMS or bool(_INTERPRETER.fullmatch(name))
 
 
 def _has_optional_file(test: re.Pattern[str], text: str) -> bool:

@@ -3,6 +3,7 @@
 import ast
 import inspect
 import posixpath
+import re
 import sys
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
@@ -29,6 +30,10 @@ _START_FOLDER = "cwd"
 _WRITING = ("write_text", "write_bytes", "to_csv", "savefig")
 _MAKING = ("mkdir", "makedirs")
 _REMOVING = ("remove", "unlink", "rmtree", "rmdir")
+_OPENING = ("open", "File", "ZipFile", "Dataset", "HDFStore", "ExcelWriter")
+_RESOLVING = ("resolve", "realpath", "readlink", "is_symlink", "islink")
+_MODE = re.compile(r"[rwxa][bt+]{0,2}")
+_EXTENDS_TABLE = re.compile(r"""(?i)\btable if not exists\b|\bif_exists=['"]append""")
 _COPY_FOLDER = "copytree"
 _TEMPLATE_LOADERS = ("FileSystemLoader", "TemplateLookup")
 _FOLDER_KEYWORDS = ("searchpath", "directories")
@@ -108,6 +113,8 @@ class _PythonReader(ast.NodeVisitor):
         self._starts_any_list = False
         """Whether it starts a command that only the run knows, which may be any of its lists."""
         self._changes_folder = False
+        self._database = ""
+        """The last one to which it has connected."""
 
     def read(self, body: Iterable[ast.stmt]) -> Mentions:
         try:
@@ -171,6 +178,8 @@ class _PythonReader(ast.NodeVisitor):
         if name == _CHANGE_FOLDER and first.strip("./") and UNKNOWN not in first and not first.startswith(("/", "..")):
             self._found.entered.add(posixpath.normpath(first))
         self._found.tolerates_missing_files |= name in _TESTING
+        self._found.resolves_links |= name in _RESOLVING and "__file__" not in ast.unparse(call)
+        self._add_appended(call, first, owner)
         if name in ("glob", "iglob", "rglob") and first:
             is_module = not isinstance(call.func, ast.Attribute) or ast.unparse(call.func.value) == "glob"
             roots = [self._value(each.value) for each in call.keywords if each.arg == "root_dir"]
@@ -203,6 +212,28 @@ class _PythonReader(ast.NodeVisitor):
         elif name == "open" and call.args[1:] and self._value(call.args[1]).startswith(("w", "a", "x")):
             self._found.written.add(posixpath.normpath(first))
         return False
+
+    def _add_appended(self, call: ast.Call, first: str, owner: str) -> None:
+        name = _name_of(call)
+        if name == "connect":
+            self._database = first
+        elif name in ("execute", "executescript", "to_sql"):
+            for inner in (each for each in ast.walk(call) if isinstance(each, ast.Call)):
+                if _name_of(inner) == "connect" and inner.args:
+                    self._database = self._value(inner.args[0])
+            if self._database and _EXTENDS_TABLE.search(ast.unparse(call)):
+                self._found.add_appended(self._database)
+        elif name in (*_OPENING, *_WRITING):
+            is_method = (
+                name == "open" and isinstance(call.func, ast.Attribute) and (not first or _MODE.fullmatch(first))
+            )
+            modes = [*(each.value for each in call.keywords if each.arg == "mode"), *call.args[0 if is_method else 1 :]]
+            mode = self._value(modes[0]) if modes else ""
+            path = owner if is_method else first
+            if path and _MODE.fullmatch(mode) and mode.startswith("a"):
+                self._found.add_appended(path)
+            elif is_method and mode.startswith(("w", "x")):
+                self._found.written.add(posixpath.normpath(path))
 
     def _add_searched(self, folders: Iterable[ast.expr]) -> None:
         for folder in folders:

@@ -11,6 +11,7 @@ Invariants:
 
 import glob
 import os
+import re
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -43,6 +44,9 @@ _MAX_DEPENDENCIES = 100_000
 _MAX_STEP_LOOKUPS = 1000
 
 _CHANGES = (Kind.SET, Kind.PUSH)
+
+_is_plain_path = re.compile(r"(?![-\d.]+$)[\w.][\w./+-]*").fullmatch
+"""No option, number or expression."""
 
 
 class Recording:
@@ -90,6 +94,8 @@ class Recording:
         """The states of the paths that programs may change."""
         self._absolute: dict[str, None] = {}
         """Those of them whose absence counts too."""
+        self._optional: dict[str, None] = {}
+        """Those that are only words of a command in the project, which may test for such files."""
         self._folders: dict[str, None] = {}
         """The folders in which programs may write."""
         self._too_large: dict[str, None] = {}
@@ -229,6 +235,12 @@ class Recording:
             elif not f"{folder}/".startswith(f"{path}/") and path.count("/") > 1:
                 self.watch_folder(path)
 
+    def add_optional_files(self, referenced: NamedFiles, folder: str) -> None:
+        """The command starts in the project, so a new file of a name that it has may change its result."""
+        below = (path for path in referenced.paths if path.startswith(f"{folder}/"))
+        paths = (path for path in below if _is_plain_path(path.removeprefix(f"{folder}/")))
+        self._optional |= dict.fromkeys(islice(paths, _MAX_LISTED_FILES))
+
     def add_versions(self, referenced: NamedFiles, environment: Mapping[str, str]) -> None:
         """The versions of what a command names are to be recorded."""
         self.programs[tuple(referenced.code), tuple(referenced.packages), environment.get("PATH", os.defpath)] = None
@@ -367,6 +379,8 @@ class Recording:
                 yield Dependency(Kind.READ, name, before)
             elif path in self._absolute and path not in self._outputs:
                 yield Dependency(Kind.EXISTS, name, ABSENT)
+            elif path in self._optional and path not in self._outputs:
+                yield Dependency(Kind.EXISTS, name, ABSENT, POSSIBLE)
 
     def _program_outputs(self) -> Iterator[Dependency]:
         """The files that programs have made below an output, or whose names begin with a word that is no path."""

@@ -169,6 +169,8 @@ class Topic(Enum):
     CHANGED_COPY = "changed_copy"
     MISSED_FILE = "missed_file"
     SUPPLIED_FILE = "supplied_file"
+    OLD_SCRATCH = "old_scratch"
+    APPENDED_OUTPUT = "appended_output"
     SHELL_VARIABLE = "shell_variable"
     SHELL_SETTING = "shell_setting"
     OUTDATED_CODE = "outdated_code"

@@ -9,6 +9,7 @@ also come from data. Then the run can only say that the project has further file
 import os
 import posixpath
 import re
+import shutil
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from functools import cache, cached_property
@@ -16,7 +17,7 @@ from heapq import nlargest
 from itertools import filterfalse, islice
 from typing import NamedTuple
 
-from meshflow.dependencies.mentions import EVERYTHING, FRAGMENT, Mentions
+from meshflow.dependencies.mentions import EVERYTHING, FRAGMENT, Mentions, is_plain_program
 from meshflow.dependencies.scripts import SUFFIXES
 from meshflow.dependencies.states import status_of
 from meshflow.sources.snapshot_builder import is_environment
@@ -32,8 +33,11 @@ _MAX_FOUND = 20
 _MAX_FOLDERS = 200
 _SAMPLED_FILES = 5
 _MAX_COMPARED = 200
+_MAX_PROGRAM_BYTES = 32 * 1024 * 1024
 _UNKNOWN = "*"
 
+_is_distinct_name = re.compile(r".+[.].{2,}|[A-Z].{4,}").fullmatch
+"""Any program has words such as `data`."""
 _is_about_project = re.compile(
     r"(?i)readme|licen[cs]e|changelog|citation|makefile|requirements|.*\.(?:rproj|lock|toml)$"
 ).match
@@ -77,6 +81,7 @@ class ComputedNames:
         self.names_in = cache(self._list)
         self._undeclared_in = cache(self._list_undeclared)
         self._spelled_in = cache(self._spell_names)
+        self._named_by = cache(self._search_program)
         self._unclaimed = cache(lambda text: self._matches(text, self._declared))
 
     def spelled(self, mentions: Mentions, declared: Collection[str]) -> Spelled:
@@ -97,6 +102,30 @@ class ComputedNames:
             return []
         understood = _Declared(text for text in supplied if not any(map(Pattern(text).covers, inputs)))
         return [*islice(filterfalse(understood.includes, self._data_files), _MAX_FOUND)]
+
+    def named_by_programs(self, mentions: Mentions, supplied: Collection[str]) -> list[str]:
+        """Those of the newest files whose names are in a compiled program that the step starts."""
+        programs = sorted({call[0] for call in mentions.calls if not is_plain_program(call[0])})
+        keys = dict.fromkeys(key for program in programs for key in self._named_by(program))
+        return [*filterfalse(_Declared(supplied).includes, keys)] if keys else []
+
+    def _search_program(self, word: str) -> list[str]:
+        """Fortran stores texts without separators, so the names cannot be extracted."""
+        path = os.path.join(self._top, word) if "/" in word else shutil.which(word)
+        if path is None or not os.path.isfile(path) or os.path.getsize(path) > _MAX_PROGRAM_BYTES:
+            return []
+        with suppress(OSError), open(path, "rb") as file:
+            content = file.read()
+            keys = self._newest_files if b"\0" in content else ()
+            return [
+                key for key in keys if os.fsencode(posixpath.basename(key)) in content and path != f"{self._top}/{key}"
+            ]
+        return []
+
+    @cached_property
+    def _newest_files(self) -> list[str]:
+        keys = [key for key in self._data_files if _is_distinct_name(posixpath.basename(key))]
+        return sorted(nlargest(_MAX_FOUND, keys, key=self._changed_ns))
 
     def left_out_of_listings(self, mentions: Mentions, inputs: Collection[str], alone: Collection[str]) -> list[str]:
         """The files that a step would list beside its inputs. Only the step has the patterns that are `alone`. Others

@@ -24,8 +24,9 @@ from meshflow.dependencies.scripts import _MAGIC, SUFFIXES, ScriptReader
 from meshflow.tasks import settings_files
 from meshflow.tasks.computed_names import ComputedNames
 from meshflow.tasks.environment_selection import EnvironmentSelector
+from meshflow.tasks.linked_inputs import warn_of_copied_links
 from meshflow.tasks.repository_use import uses_repository, warn_of_missing_repository
-from meshflow.tasks.value_selection import ValueUses, condensed, value_uses
+from meshflow.tasks.value_selection import ValueUses, appended_outputs, condensed, value_uses
 from meshflow.volumes.implicit_inputs import MAX_FILES
 from meshflow.volumes.keys import ALL, RESERVED, is_outside, is_scratch, is_tree
 from meshflow.volumes.patterns import Pattern, escape
@@ -61,6 +62,7 @@ class _Use(NamedTuple):
     scripts: dict[str, Mentions]
     """What each of its scripts has added to the `mentions`."""
     values: ValueUses
+    appended: set[str]
 
 
 class InputSelector:
@@ -88,6 +90,7 @@ class InputSelector:
         """Those of all steps."""
         self._condensed_outputs: set[str] = set()
         self._project_outputs: tuple[str, ...] = ()
+        self._scratch_counts: Counter[str] = Counter()
         self.readers: dict[str, list[Step]] = {}
         """The steps that declare or mention a file, by its absolute path."""
 
@@ -105,15 +108,21 @@ class InputSelector:
         self._project_outputs = tuple(sorted(self._condensed_outputs))
         pattern_counts = Counter(text for use in uses for text in use.mentions.patterns)
         with_scratch = [use for use in uses if use.step._scratch]
+        self._scratch_counts = Counter(pattern for use in with_scratch for pattern in {*use.step._scratch} - {"*"})
         script_counts = Counter(key for use in uses for key in use.scripts)
-        for use in uses:
-            for key, shared in use.scripts.items():
+        first_writers = {text: index for index, use in reversed([*enumerate(uses)]) for text in use.outputs}
+        for index, use in enumerate(uses):
+            for key, script in use.scripts.items():
                 if script_counts[key] > 1:
-                    self._drop_files_of_others(use.mentions, shared)
+                    self._drop_files_of_others(use.mentions, script)
+                else:  # A file with the paths of a project names the outputs of later steps too.
+                    use.mentions.names -= {name for name in script.names if first_writers.get(name, 0) > index}
             required = {text for text in use.mentions.patterns if pattern_counts[text] == 1}
             self._select(use, required, _scratch_of_others(use, required, with_scratch))
         asking_git = [use.step.name for use in uses if uses_repository(use.mentions, use.inputs)]
         warn_of_missing_repository(asking_git, self._projects[0])
+        resolving = [use for use in uses if use.mentions.resolves_links and use.step._project_outputs is not None]
+        warn_of_copied_links({use.step.name: _copied_files(use) for use in resolving}, self._projects[0])
 
     def _use_of(self, step: "Step", arguments: Mapping[str, object]) -> _Use:
         values = step._known_values(arguments)
@@ -121,7 +130,9 @@ class InputSelector:
         step._choose_start_folder(found, values)
         inputs = {text for name in step._inputs for text in name.patterns(values)}
         outputs = {text for name in (*step._outputs, *step._saved_names) for text in name.patterns(values)}
-        return _Use(step, inputs, outputs, step._located_mentions(found), scripts, value_uses(step, values, found))
+        located = step._located_mentions(found)
+        appended = appended_outputs(step, values, located, scripts.values())
+        return _Use(step, inputs, outputs, located, scripts, value_uses(step, values, found), appended)
 
     def _read_code(self, step: "Step", values: Mapping[str, object]) -> tuple[Mentions, dict[str, Mentions]]:
         """All that the code of a step mentions, and the part of each script."""
@@ -224,9 +235,9 @@ class InputSelector:
         wanted = (*asked, *listed, *settings, *hidden, *guesses, *spelled.templates, *(patterns - {EVERYTHING}))
         doubtful, maybe_missed = _doubts(computed, use, [*wanted, *(f"*{each}" for each in endings)], required)
         doubtful |= discarded
-        own = self._own_names(top, use)
+        watched = self._watched(top, use, maybe_missed)
         if not (wanted or endings or templates):
-            step._take_wanted(unavailable=sorted(elsewhere | excess | doubtful), doubtful=maybe_missed, own=own)
+            step._take_wanted(unavailable=sorted(elsewhere | excess | doubtful), **watched)
             return
         unusable = settings_files.unusable(top, settings)
         sidecar_outputs = {text for text in self._outputs if endings and text.endswith((*endings, "/", "}"))}
@@ -245,11 +256,19 @@ class InputSelector:
             templates=use.values.templates,
             columns=use.values.columns,
             for_rows=spelled.templates,
-            doubtful=maybe_missed,
-            own=own,
+            **watched,
         )
         if unwatched := hidden | {name for name in present - settings if not _is_file_name(name)}:
             step._project_files = tuple(sorted(unwatched))
+
+    def _watched(self, top: str, use: _Use, maybe_missed: list[str]) -> dict[str, list[str]]:
+        """The fields of `Wanted` that supply no files, but decide on the notes of a step."""
+        return {
+            "doubtful": maybe_missed,
+            "own": self._own_names(top, use),
+            "appended": sorted(use.appended),
+            "discarded": sorted(self._scratch_counts - Counter({*use.step._scratch})),
+        }
 
     def _own_names(self, top: str, use: _Use) -> list[str]:
         """For `Wanted.own`."""
@@ -306,7 +325,16 @@ def _doubts(
     unnoticed.update(computed.left_out_of_listings(mentions, use.inputs, required))
     unnoticed.update(computed.unclaimed(mentions.top_globs.difference(supplied)))
     tested = [] if use.step._trace else computed.maybe_missed(mentions, supplied, use.inputs)
-    return unnoticed.union(tested if mentions.searches_top else ()), tested
+    in_programs = [] if use.step._trace else computed.named_by_programs(mentions, supplied)
+    return unnoticed.union(tested if mentions.searches_top else ()), [*tested, *in_programs]
+
+
+def _copied_files(use: _Use) -> set[str]:
+    """Texts for `Pattern`."""
+    mentions = use.mentions
+    undeclared = {*map(escape, mentions.names), *mentions.patterns, *mentions.guesses} - {EVERYTHING}
+    undeclared = {text for text in undeclared if "/bin/" not in text}  # Programs keep their links.
+    return undeclared | use.inputs if use.step._copy_inputs else {*_not_covered(undeclared, use.inputs)}
 
 
 def _scratch_of_others(use: _Use, patterns: Iterable[str], others: Sequence[_Use]) -> set[str]:

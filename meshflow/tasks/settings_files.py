@@ -7,7 +7,7 @@ from collections.abc import Collection
 from contextlib import suppress
 from typing import NamedTuple
 
-from meshflow.dependencies.mentions import Mentions
+from meshflow.dependencies.mentions import Mentions, Words
 from meshflow.dependencies.named_files import read_text
 
 
@@ -17,6 +17,7 @@ class _Tools(NamedTuple):
 
 
 _R_PROFILE = ".Rprofile"
+_R_WORKSPACE = ".RData"
 _OF_ANY_TOOL = (".env", "matplotlibrc")
 _OF_TOOLS = (
     _Tools(("R", "Rscript", "quarto", "rpy2", "ir"), (_R_PROFILE, ".Renviron")),
@@ -56,7 +57,16 @@ def settings_in(folder: str, mentions: Mentions, *, uses_environment: bool) -> s
     files = settings_of(mentions)
     if _R_PROFILE in files and not mentions.words.isdisjoint(_ROOT_FINDERS):
         files.update(glob.glob("*.Rproj", root_dir=folder))
+    if any(map(_restores_workspace, mentions.calls)) and os.path.isfile(f"{folder}/{_R_WORKSPACE}"):
+        files.add(_R_WORKSPACE)
     return files.union(_LOCK_FILES) if uses_environment else files
+
+
+def _restores_workspace(call: Words) -> bool:
+    program = os.path.basename(call[0])
+    if program == "R":
+        return {*call}.isdisjoint(("--vanilla", "--no-restore", "--no-restore-data"))
+    return program == "Rscript" and "--restore" in call
 
 
 def package_folders(mentions: Mentions) -> set[str]:

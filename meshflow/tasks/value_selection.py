@@ -11,7 +11,8 @@ from types import FunctionType
 from typing import TYPE_CHECKING, NamedTuple
 
 from meshflow.dependencies import python_mentions
-from meshflow.dependencies.mentions import CommandMentions, Mentions
+from meshflow.dependencies.mentions import EVERYTHING, CommandMentions, Mentions
+from meshflow.dependencies.scripts import UNKNOWN
 from meshflow.tasks.signatures import injected_of, signature_of
 from meshflow.volumes.keys import is_tree
 from meshflow.volumes.patterns import Pattern
@@ -55,6 +56,31 @@ def value_uses(step: "Step", known: Mapping[str, object], mentions: Mentions) ->
     paths = {*found.names, *found.patterns, *(found.guesses - wholes)}
     paths = {path for path in paths if path.rstrip("/") not in found.written and path not in found.made_folders}
     return ValueUses(_templates(paths, names), tuple(sorted(columns)))
+
+
+def appended_outputs(
+    step: "Step", known: Mapping[str, object], mentions: Mentions, scripts: Iterable[Mentions]
+) -> set[str]:
+    """Patterns for the files to which a step may append. Its own code is read again with the paths of its labels."""
+    if not mentions.appended and not any(UNKNOWN in path for path in mentions.written):
+        return set()
+    labelled = [
+        *zip(step._outputs.labels, step._outputs, strict=False),
+        *([("log", step._log.name)] if step._log else []),
+    ]
+    paths = {
+        label: name.render(step.name, {each: known.get(each, UNKNOWN) for each in name.placeholders})
+        for label, name in labelled
+    }
+    function = getattr(step, "_function", None)
+    plain = inspect.unwrap(function) if function is not None else None
+    if paths and type(plain) is FunctionType:
+        own = python_mentions.of_code(plain.__code__, paths)
+    elif paths and step._job_role == "command":
+        own = CommandMentions().read(step._foreseen_commands({**known, **paths}))
+    else:
+        return mentions.appended
+    return (mentions.appended - {EVERYTHING}).union(own.appended, *(each.appended for each in scripts))
 
 
 def _templates(paths: Iterable[str], names: Sequence[str]) -> tuple[str, ...]:

@@ -63,6 +63,10 @@ class Wanted(NamedTuple):
     """Files of the project that it may test for. They are named if its lookups cannot be watched."""
     own: tuple[str, ...] = ()
     """The folders of the project that it creates or removes itself, and the files that it removes."""
+    appended: tuple[str, ...] = ()
+    """Patterns for the files that it may extend, in which a star matches slashes too."""
+    discarded: tuple[str, ...] = ()
+    """The `scratch` of the other steps."""
 
     @property
     def needs_volume(self) -> bool:
@@ -93,6 +97,8 @@ class ImplicitInputs:
         self.withheld = {*wanted.unavailable}
         self.doubtful = wanted.doubtful
         self.own = wanted.own
+        self.appended = wanted.appended
+        self.discarded = wanted.discarded
         self.ambiguous: dict[Pattern, list[str]] = {}
         """The files that are only withheld because their pattern may mean files that the step makes."""
         self.listed_folders: list[str] = []

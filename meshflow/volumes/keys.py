@@ -99,13 +99,13 @@ def without_caches(keys: Iterable[str], wanted: str) -> list[str]:
 
 def is_scratch(key: str, patterns: Sequence[str]) -> bool:
     """Whether programs leave such a file by themselves, or it fits one of the `scratch` of a step."""
-    if _in_cache(key) or _is_litter(key):
-        return True
-    for pattern in patterns:
-        glob = _PLACEHOLDER.sub("*", pattern.removeprefix(ALL)) + "*" * is_tree(pattern)
-        if fnmatchcase(key, glob) or fnmatchcase(key, f"*/{glob}"):
-            return True
-    return False
+    return bool(_in_cache(key) or _is_litter(key)) or any(fits_scratch(key, pattern) for pattern in patterns)
+
+
+def fits_scratch(key: str, pattern: str) -> bool:
+    """For one pattern in the `scratch` of a step."""
+    glob = _PLACEHOLDER.sub("*", pattern.removeprefix(ALL)) + "*" * is_tree(pattern)
+    return fnmatchcase(key, glob) or fnmatchcase(key, f"*/{glob}")
 
 
 def covers(key: str, other: str) -> bool:

@@ -1,17 +1,26 @@
 """The working folder of a step whose volume is the project, so that it may expect undeclared files there."""
 
+import os
+import re
 from collections.abc import Collection, Sequence
 from contextlib import AbstractContextManager, suppress
+from fnmatch import fnmatchcase
+from itertools import filterfalse
 
 from meshflow.dependencies.observer import observer
 from meshflow.errors import MeshflowError, StopTask
 from meshflow.protocol.dependencies import Dependency
+from meshflow.protocol.outcomes import Topic
+from meshflow.volumes import remarks
 from meshflow.volumes.file_ref import FileRef
-from meshflow.volumes.keys import is_tree
+from meshflow.volumes.keys import fits_scratch, format_keys, is_tree
 from meshflow.volumes.missed_files import AttemptFiles, MissedFiles, Misses, partial_trees
+from meshflow.volumes.places import folder_of
 from meshflow.volumes.project_names import StepInProject
 from meshflow.volumes.staging import Staging
 from meshflow.volumes.storage import MissingFile
+
+_UNSAFE_SIGN = re.compile(r"[^\w.+-]")
 
 
 class ProjectStaging(Staging):
@@ -26,11 +35,18 @@ class ProjectStaging(Staging):
     _missed_files: MissedFiles
     _dependencies: list[Dependency]
     """Those on the supplied files. Before the check of absolute paths, they would count as uses of this host's disk."""
+    _changed: Collection[str] = ()
+    """The keys of the inputs that the step has changed or removed."""
     _misses = Misses((), (), (), (), may_be_more=True)
 
     def watching(self) -> AbstractContextManager[None]:
         """Within `folder`: the code of the step runs within this block."""
         return self._missed_files.watching()
+
+    def _top_tree(self) -> str:
+        """The name of the project. Commands may use their working directory without quotes."""
+        name = _UNSAFE_SIGN.sub("_", os.path.basename(str(folder_of(self._volume))))
+        return f"{name}/" if name else super()._top_tree()
 
     def _prepare(
         self, inputs: Sequence[str | FileRef], outputs: Sequence[str], folder: str, scripts: Collection[str] = ()
@@ -77,3 +93,32 @@ class ProjectStaging(Staging):
         observer.add(*self._dependencies)
         doubtful = self.doubtful if self._misses.may_be_more else ()
         self._name_missed({*self.withheld, *doubtful, *self._misses.unlisted}, {*self._misses.named}, folder)
+        self._changed = {key for key in self._undeclared_inputs if not self._is_input(f"{folder}/{key}")}
+
+    @property
+    def _undeclared_inputs(self) -> list[str]:
+        return [*self._implicit, *filterfalse(is_tree, self.supplied)]
+
+    def _publish_outputs(self, outputs: Sequence[str], folder: str) -> dict[str, tuple[FileRef, ...]]:
+        replaced = self._appended_outputs(outputs, folder)
+        produced = super()._publish_outputs(outputs, folder)
+        if replaced:
+            remarks.tell(Topic.APPENDED_OUTPUT, self._task, format_keys(replaced, 3))
+        return produced
+
+    def _appended_outputs(self, outputs: Sequence[str], folder: str) -> list[str]:
+        """Those that the step would have extended in the project."""
+        patterns = () if self._found is None else self._found.appended
+        keys = [key for output in outputs if patterns for key in self._output_keys(output, folder)]
+        keys = [key for key in keys if f"{folder}/{key}" not in self._inputs and not self._is_owned(key)]
+        return [key for key in keys if any(fnmatchcase(key, each) for each in patterns) and self.storage.exists(key)]
+
+    def _tell_dropped(self) -> None:
+        super()._tell_dropped()
+        if self._found is None or not self._found.discarded or not self._undeclared_inputs:
+            return
+        left = {name.removeprefix(self._inner) for name in self._working_folder.removed}
+        written = left.difference(self._external_inputs).union(self._changed)
+        patterns = [each for each in self._found.discarded if not any(fits_scratch(key, each) for key in written)]
+        if copies := [key for key in self._undeclared_inputs if any(fits_scratch(key, each) for each in patterns)]:
+            remarks.tell(Topic.OLD_SCRATCH, self._task, format_keys(copies, 3))

@@ -212,7 +212,7 @@ class Staging:
                 if storage.folder is not None:  # Before a restart, this host may have worked there.
                     retain_orphans(f"{storage.folder}/{WORK_AREA}")
             names = [*map(str, inputs), *outputs]
-            self._inner = inner_tree(names) or _INNER
+            self._inner = inner_tree(names).removesuffix(_INNER) + self._top_tree()
             trees = frozenset([tree for name in names for tree in trees_of(name)])
             trees = frozenset(filterfalse(self._is_owned, trees)) if self.owned else trees
             trees = frozenset([*trees_of(self._inner), *(self._inner + tree for tree in trees)])
@@ -262,6 +262,10 @@ class Staging:
         for key in outputs:
             self._make_folders(max(filterfalse(self._is_owned, trees_of(key)), default="") if self.owned else key)
 
+    def _top_tree(self) -> str:
+        """The name of the folder in which the step works, with a slash."""
+        return _INNER
+
     def _implicit_keys(self) -> Sequence[str]:
         if self.find_implicit is None:
             return ()
@@ -289,10 +293,15 @@ class Staging:
     def _tell_missed(self, folder: str) -> None:
         """Name the files of the volume that the step has asked for in vain."""
         paths = interim.failed_lookups() if folder_of(self._volume) is not None else ()
+        if not paths and not self.withheld:
+            return
         keys = {path.removeprefix(f"{folder}/") for path in paths if path.startswith(f"{folder}/")}
         keys = {key for key in keys if not self._is_output(key) and not is_scratch(key, self._scratch)}
-        observed = {key for key in keys if not os.path.lexists(f"{folder}/{key}") and self.storage.exists(key)}
-        self._name_missed({*self.withheld}, observed, folder)
+        keys = {key for key in keys if not os.path.lexists(f"{folder}/{key}")}
+        files = {key for key in keys if self.storage.exists(key)}
+        # Code looks for hidden folders, such as `.git`, to find the top of the project.
+        folders = {key for key in keys - files if not key.startswith(".") and self.storage.names_in(f"{key}/")}
+        self._name_missed({*self.withheld, *folders}, files, folder)
 
     def _name_missed(self, foreseen: set[str], observed: set[str], folder: str) -> None:
         if unforeseen := sorted(observed - foreseen):  # A kept result would not have the note.

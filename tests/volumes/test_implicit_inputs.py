@@ -228,7 +228,8 @@ def test_no_step_gets_old_outputs(client: Client, top: Path) -> None:
         "ShellTask('any', 'cat new.txt; echo new | tee -a new.txt', outputs=['./'])()",
     )
     assert "other (out/own)" in notes(done)
-    assert "new.txt" not in notes(done)
+    assert "start empty: any (new.txt) and own (out/own)" in notes(done)
+    assert notes(done).count("new.txt") == 1
     assert outputs(top) == {"own": b"new\n", "other": b"none\n"}
     assert (top / "new.txt").read_text() == "new\n"
 

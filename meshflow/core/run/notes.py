@@ -156,6 +156,14 @@ WORDINGS = {
         "steps have run again with undeclared files that they had looked for: ",
         "to run them only once, declare these files in inputs=",
     ),
+    Topic.OLD_SCRATCH: Wording(
+        "steps have got the project's copies of files that other steps discard as scratch: ",
+        "declare them in inputs=, and if a step writes them, in its outputs=",
+    ),
+    Topic.APPENDED_OUTPUT: Wording(
+        "steps may have appended to outputs, which replace older files and start empty: ",
+        "to extend a file, use a task without declared files; if this is meant, remove or empty the output first",
+    ),
     Topic.SHELL_VARIABLE: Wording(
         "tasks have read variables that only the submitter's shell has: ",
         "pass them as arguments, read them at the top of the script, or set them for the nodes",
