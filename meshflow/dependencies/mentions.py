@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from itertools import dropwhile, pairwise
 
 from meshflow.dependencies.commands import _NON_READING, SHELLS, _is_prefix, _outputs
+from meshflow.dependencies.file_history import EXTENDS_TABLE, FileHistory
 from meshflow.dependencies.named_files import WORD
 from meshflow.dependencies.scripts import _COMMENT, _INTERPRETER, SUFFIXES, UNKNOWN, _joined_paths
 from meshflow.dependencies.text_tools import is_text_tool
@@ -69,9 +70,11 @@ _COMPUTED_TEST_IN_CODE = re.compile(
 )
 _COMPUTED_TEST_IN_SHELL = re.compile(r"""(?:\[|\btest)\s+(?:!\s+)?-[efdsrL]\s+"?\$(?:\{?\w+\}?"?\s|\(|\S*/)""")
 """These leave out a path with a fixed start, or a fixed ending alone, whose files a step gets."""
-_APPENDS_IN_CODE = re.compile(r"\bappend\s*=\s*T")
+_FOLDER_NAME = re.compile(r"\bbasename\W{1,6}(?:pwd|PWD|getwd|(?:here::)?here\(\))|\bPWD##")
 _RESOLVES_IN_CODE = re.compile(r"\b(?:normalizePath|Sys[.]readlink|path_real|realpath|readlink)\(")
 _RESOLVING_PROGRAMS = ("realpath", "readlink")
+_RESOLVES_OWN_PATH = re.compile(r"""\b(?:realpath|readlink)(?: +-\S*)* +(?:"?\$\(dirname +)?"?\$\{?(?:0|BASH_SOURCE)""")
+_DATABASE_SHELLS = ("sqlite3", "duckdb")
 _INSISTS = re.compile(r"\b(?:stop|stopifnot|assert|abort|error|die|quit|exit|rm|mkdir|dir[._]create)\b")
 
 
@@ -93,8 +96,7 @@ class Mentions:
     listed: set[str] = field(default_factory=set)
     """The texts in its lists and large tables. As in a configuration file, they may be the files of many steps."""
     written: set[str] = field(default_factory=set)
-    appended: set[str] = field(default_factory=set)
-    """Patterns for the files that it extends, without having written or removed them before."""
+    history: FileHistory = field(default_factory=FileHistory)
     made_folders: set[str] = field(default_factory=set)
     removed: set[str] = field(default_factory=set)
     entered: set[str] = field(default_factory=set)
@@ -126,6 +128,8 @@ class Mentions:
     """Whether it lists its start folder to choose files there."""
     resolves_links: bool = False
     """Whether it asks for the target of a path, other than that of its own script."""
+    uses_folder_name: bool = False
+    """Whether it asks for the name of its start folder."""
 
     def update(self, other: "Mentions") -> None:
         """Add those of a script that the code uses."""
@@ -137,7 +141,7 @@ class Mentions:
         self.endings |= other.endings
         self.listed |= other.listed
         self.written |= other.written
-        self.appended |= other.appended
+        self.history.update(other.history)
         self.made_folders |= other.made_folders
         self.removed |= other.removed
         self.words |= other.words
@@ -153,12 +157,7 @@ class Mentions:
         self.has_optional_file |= other.has_optional_file
         self.searches_top |= other.searches_top
         self.resolves_links |= other.resolves_links
-
-    def add_appended(self, text: str) -> None:
-        """Add a path to which the code appends, before it is added to `written`. It may have `UNKNOWN` parts."""
-        path = posixpath.normpath(text)
-        if {path, _normalized(path)}.isdisjoint(self.written | self.removed):
-            self.appended.update(filter(None, [_normalized(_COMPUTED.sub("*", path))]))
+        self.uses_folder_name |= other.uses_folder_name
 
     def add_path(self, text: str) -> None:
         """Add a text that may be a path or a pattern, and may have `UNKNOWN` parts."""
@@ -230,8 +229,8 @@ class Mentions:
         self.tolerates_missing_files |= bool(_TEST_IN_CODE.search(text))
         self.has_optional_file |= _has_optional_file(_COMPUTED_TEST_IN_CODE, text)
         self.resolves_links |= bool(_RESOLVES_IN_CODE.search(text))
-        if _APPENDS_IN_CODE.search(text):
-            self.appended.add(EVERYTHING)
+        self.uses_folder_name |= bool(_FOLDER_NAME.search(text))
+        self.history.add_r_code(text)
 
 
 class CommandMentions:
@@ -244,10 +243,13 @@ class CommandMentions:
         self._is_predictable = True
         """Whether no command so far may have made a script, or changed to a folder that is not known."""
         self._has_subshell = False
+        self._own_paths = 0
+        """How many of the further calls that resolve a path are for the script itself."""
 
     def read(self, commands: Iterable[str | Sequence[str]]) -> Mentions:
         """The mentions of these texts for the shell, or lists of arguments."""
         for command in commands:
+            del self._folders[1:]  # Each has its own shell.
             if isinstance(command, str):
                 self._add_shell(command)
             else:
@@ -262,6 +264,8 @@ class CommandMentions:
             return
         self.found.tolerates_missing_files |= bool(_TEST_IN_SHELL.search(text.source))
         self.found.has_optional_file |= _has_optional_file(_COMPUTED_TEST_IN_SHELL, text.source)
+        self.found.uses_folder_name |= bool(_FOLDER_NAME.search(text.source))
+        self._own_paths += len(_RESOLVES_OWN_PATH.findall(text.source))
         self._has_subshell |= any(sign in text.source for sign in "(`")
         parsed = outline(text.source)
         for call in (*parsed.calls, *parsed.loose_calls):
@@ -300,6 +304,8 @@ class CommandMentions:
                 self.found.made_folders.update(self._located(word))
         if name in ("rm", "rmdir"):
             self.found.removed.update(path for word in operands for path in self._located(word))
+            for word in operands:
+                self.found.history.remove(self._path_of(word))
         if name in _NON_READING:
             return
         self.found.calls.add((program, *rest))
@@ -315,8 +321,7 @@ class CommandMentions:
             for option, pattern in pairwise(rest):
                 if option == "-name":
                     self.found.add_pattern(posixpath.join(self._folders[-1], "**", pattern))
-        if name in _RESOLVING_PROGRAMS:
-            self.found.resolves_links |= not all(word.endswith(SUFFIXES) for word in operands)
+        self._add_file_uses(name, rest, operands)
         for word in _outputs(name, rest):
             self._add_written(word, is_appended=name == "tee" and "-a" in rest and word in operands)
         if name in SHELLS and "-c" in rest[:-1]:
@@ -325,6 +330,19 @@ class CommandMentions:
         for argument in arguments:
             if argument.text is not program or "/" in program:
                 self._add_argument(argument)
+
+    def _add_file_uses(self, name: str, rest: list[str], operands: list[str]) -> None:
+        paths = [*map(self._path_of, operands)]
+        if name in _RESOLVING_PROGRAMS and self._own_paths:
+            self._own_paths -= 1
+        elif name in _RESOLVING_PROGRAMS:
+            self.found.resolves_links |= not all(word.endswith(SUFFIXES) for word in operands)
+        elif name in _DATABASE_SHELLS and EXTENDS_TABLE.search(" ".join(rest)) and paths:
+            self.found.history.append(paths[0])
+        elif name in ("[", "[[", "test"):
+            for path in paths:
+                if UNKNOWN not in path:  # Variables cannot be told apart.
+                    self.found.history.look_for(path)
 
     def _add_started_script(self, program: str, arguments: list[str]) -> None:
         if os.path.basename(program) == "uv" and arguments[:1] == ["run"] and arguments[1:]:
@@ -362,8 +380,13 @@ class CommandMentions:
 
     def _add_written(self, word: str, *, is_appended: bool = False) -> None:
         if is_appended:
-            self.found.add_appended(posixpath.join(self._folders[-1], word))
+            self.found.history.append(self._path_of(word))
+        else:
+            self.found.history.write(self._path_of(word))
         self.found.written.update(self._located(word))
+
+    def _path_of(self, word: str) -> str:
+        return _COMPUTED.sub(UNKNOWN, posixpath.join(self._folders[-1], word))
 
     def _located(self, word: str) -> list[str]:
         return [_normalized(posixpath.join(folder, word)) for folder in self._folders]

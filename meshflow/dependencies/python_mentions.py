@@ -3,7 +3,6 @@
 import ast
 import inspect
 import posixpath
-import re
 import sys
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
@@ -15,6 +14,7 @@ from types import CodeType, FunctionType
 
 from meshflow.dependencies.literals import _reachable, packages_in
 from meshflow.dependencies.mentions import CommandMentions, Mentions, Words
+from meshflow.dependencies.python_file_history import FileCalls
 from meshflow.dependencies.scripts import UNKNOWN
 from meshflow.interpreter import outline, user_code
 from meshflow.interpreter.loaded_modules import is_installed
@@ -30,10 +30,7 @@ _START_FOLDER = "cwd"
 _WRITING = ("write_text", "write_bytes", "to_csv", "savefig")
 _MAKING = ("mkdir", "makedirs")
 _REMOVING = ("remove", "unlink", "rmtree", "rmdir")
-_OPENING = ("open", "File", "ZipFile", "Dataset", "HDFStore", "ExcelWriter")
 _RESOLVING = ("resolve", "realpath", "readlink", "is_symlink", "islink")
-_MODE = re.compile(r"[rwxa][bt+]{0,2}")
-_EXTENDS_TABLE = re.compile(r"""(?i)\btable if not exists\b|\bif_exists=['"]append""")
 _COPY_FOLDER = "copytree"
 _TEMPLATE_LOADERS = ("FileSystemLoader", "TemplateLookup")
 _FOLDER_KEYWORDS = ("searchpath", "directories")
@@ -113,8 +110,7 @@ class _PythonReader(ast.NodeVisitor):
         self._starts_any_list = False
         """Whether it starts a command that only the run knows, which may be any of its lists."""
         self._changes_folder = False
-        self._database = ""
-        """The last one to which it has connected."""
+        self._file_calls = FileCalls(self._found.history, self._value)
 
     def read(self, body: Iterable[ast.stmt]) -> Mentions:
         try:
@@ -145,6 +141,8 @@ class _PythonReader(ast.NodeVisitor):
                 return
             case ast.List(elts=[_, _, *_] as words):
                 self._lists.add(tuple(map(self._value, words)))
+            case ast.Attribute(attr="name" | "stem", value=path):
+                self._found.uses_folder_name |= self._value(path) == "."
             case ast.ExceptHandler():
                 self._found.tolerates_missing_files = True
             case ast.Call():
@@ -179,7 +177,8 @@ class _PythonReader(ast.NodeVisitor):
             self._found.entered.add(posixpath.normpath(first))
         self._found.tolerates_missing_files |= name in _TESTING
         self._found.resolves_links |= name in _RESOLVING and "__file__" not in ast.unparse(call)
-        self._add_appended(call, first, owner)
+        self._found.uses_folder_name |= name == "basename" and first == "."
+        self._file_calls.add(name, call)
         if name in ("glob", "iglob", "rglob") and first:
             is_module = not isinstance(call.func, ast.Attribute) or ast.unparse(call.func.value) == "glob"
             roots = [self._value(each.value) for each in call.keywords if each.arg == "root_dir"]
@@ -212,28 +211,6 @@ class _PythonReader(ast.NodeVisitor):
         elif name == "open" and call.args[1:] and self._value(call.args[1]).startswith(("w", "a", "x")):
             self._found.written.add(posixpath.normpath(first))
         return False
-
-    def _add_appended(self, call: ast.Call, first: str, owner: str) -> None:
-        name = _name_of(call)
-        if name == "connect":
-            self._database = first
-        elif name in ("execute", "executescript", "to_sql"):
-            for inner in (each for each in ast.walk(call) if isinstance(each, ast.Call)):
-                if _name_of(inner) == "connect" and inner.args:
-                    self._database = self._value(inner.args[0])
-            if self._database and _EXTENDS_TABLE.search(ast.unparse(call)):
-                self._found.add_appended(self._database)
-        elif name in (*_OPENING, *_WRITING):
-            is_method = (
-                name == "open" and isinstance(call.func, ast.Attribute) and (not first or _MODE.fullmatch(first))
-            )
-            modes = [*(each.value for each in call.keywords if each.arg == "mode"), *call.args[0 if is_method else 1 :]]
-            mode = self._value(modes[0]) if modes else ""
-            path = owner if is_method else first
-            if path and _MODE.fullmatch(mode) and mode.startswith("a"):
-                self._found.add_appended(path)
-            elif is_method and mode.startswith(("w", "x")):
-                self._found.written.add(posixpath.normpath(path))
 
     def _add_searched(self, folders: Iterable[ast.expr]) -> None:
         for folder in folders:

@@ -42,6 +42,7 @@ _MAX_FILES_PER_FOLDER = 5000
 """More files of one folder are replaced by their tree."""
 _MAX_DEPENDENCIES = 100_000
 _MAX_STEP_LOOKUPS = 1000
+_MAX_OPTIONAL_FILES = 1000
 
 _CHANGES = (Kind.SET, Kind.PUSH)
 
@@ -239,7 +240,7 @@ class Recording:
         """The command starts in the project, so a new file of a name that it has may change its result."""
         below = (path for path in referenced.paths if path.startswith(f"{folder}/"))
         paths = (path for path in below if _is_plain_path(path.removeprefix(f"{folder}/")))
-        self._optional |= dict.fromkeys(islice(paths, _MAX_LISTED_FILES))
+        self._optional |= dict.fromkeys(islice(paths, max(0, _MAX_OPTIONAL_FILES - len(self._optional))))
 
     def add_versions(self, referenced: NamedFiles, environment: Mapping[str, str]) -> None:
         """The versions of what a command names are to be recorded."""

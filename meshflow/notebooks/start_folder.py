@@ -8,6 +8,7 @@ import re
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
+from meshflow.dependencies.file_history import FileHistory
 from meshflow.dependencies.mentions import Mentions
 from meshflow.dependencies.scripts import SUFFIXES
 from meshflow.volumes.keys import is_outside
@@ -47,6 +48,7 @@ def is_written_for(folder: str, mentions: Mentions, declared: Sequence[str], pro
 
 def from_top(folder: str, mentions: Mentions) -> Mentions:
     """The mentions of code that starts in this folder."""
+    history = mentions.history
     return replace(
         mentions,
         names=_from(folder, mentions.names),
@@ -54,6 +56,11 @@ def from_top(folder: str, mentions: Mentions) -> Mentions:
         guesses=_from(folder, mentions.guesses),
         written=_from(folder, mentions.written),
         made_folders=_from(folder, mentions.made_folders),
+        history=FileHistory(
+            appended=_from(folder, history.appended),
+            updated=_from(folder, history.updated),
+            replaced=_from(folder, history.replaced),
+        ),
     )
 
 

@@ -62,7 +62,7 @@ _NOTE_STARTS = {
     Topic.MISSED_FILE: "note: steps have not got files that the project has: ",
     Topic.SUPPLIED_FILE: "note: steps have run again with undeclared files that they had looked for: ",
     Topic.OLD_SCRATCH: "note: steps have got the project's copies of files that other steps discard as scratch: ",
-    Topic.APPENDED_OUTPUT: "note: steps may have appended to outputs, which replace older files and start empty: ",
+    Topic.APPENDED_OUTPUT: "note: steps may have expected the old content of outputs, which start empty: ",
     Topic.SHELL_VARIABLE: "note: tasks have read variables that only the submitter's shell has: ",
     Topic.SHELL_SETTING: "note: tasks have run with other settings than the submitter's shell: ",
     Topic.OUTDATED_CODE: "note: a schedule has run with outdated code: ",

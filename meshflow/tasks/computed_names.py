@@ -36,7 +36,7 @@ _MAX_COMPARED = 200
 _MAX_PROGRAM_BYTES = 32 * 1024 * 1024
 _UNKNOWN = "*"
 
-_is_distinct_name = re.compile(r".+[.].{2,}|[A-Z].{4,}").fullmatch
+_is_distinct_name = re.compile(r".+[.].{2,}|(?!VERSION|NOTES|INSTALL|AUTHORS|COPYING)[A-Z].{4,}").fullmatch
 """Any program has words such as `data`."""
 _is_about_project = re.compile(
     r"(?i)readme|licen[cs]e|changelog|citation|makefile|requirements|.*\.(?:rproj|lock|toml)$"

@@ -26,7 +26,7 @@ from meshflow.tasks.computed_names import ComputedNames
 from meshflow.tasks.environment_selection import EnvironmentSelector
 from meshflow.tasks.linked_inputs import warn_of_copied_links
 from meshflow.tasks.repository_use import uses_repository, warn_of_missing_repository
-from meshflow.tasks.value_selection import ValueUses, appended_outputs, condensed, value_uses
+from meshflow.tasks.value_selection import ValueUses, condensed, continued_outputs, value_uses
 from meshflow.volumes.implicit_inputs import MAX_FILES
 from meshflow.volumes.keys import ALL, RESERVED, is_outside, is_scratch, is_tree
 from meshflow.volumes.patterns import Pattern, escape
@@ -108,14 +108,16 @@ class InputSelector:
         self._project_outputs = tuple(sorted(self._condensed_outputs))
         pattern_counts = Counter(text for use in uses for text in use.mentions.patterns)
         with_scratch = [use for use in uses if use.step._scratch]
-        self._scratch_counts = Counter(pattern for use in with_scratch for pattern in {*use.step._scratch} - {"*"})
+        self._scratch_counts = Counter(
+            text for use in with_scratch for text in {*use.step._scratch} if _is_specific(text)
+        )
         script_counts = Counter(key for use in uses for key in use.scripts)
         first_writers = {text: index for index, use in reversed([*enumerate(uses)]) for text in use.outputs}
         for index, use in enumerate(uses):
             for key, script in use.scripts.items():
                 if script_counts[key] > 1:
                     self._drop_files_of_others(use.mentions, script)
-                else:  # A file with the paths of a project names the outputs of later steps too.
+                elif not script.tolerates_missing_files:  # A file with the paths of a project names later outputs too.
                     use.mentions.names -= {name for name in script.names if first_writers.get(name, 0) > index}
             required = {text for text in use.mentions.patterns if pattern_counts[text] == 1}
             self._select(use, required, _scratch_of_others(use, required, with_scratch))
@@ -131,7 +133,7 @@ class InputSelector:
         inputs = {text for name in step._inputs for text in name.patterns(values)}
         outputs = {text for name in (*step._outputs, *step._saved_names) for text in name.patterns(values)}
         located = step._located_mentions(found)
-        appended = appended_outputs(step, values, located, scripts.values())
+        appended = continued_outputs(step, values, located, scripts.values())
         return _Use(step, inputs, outputs, located, scripts, value_uses(step, values, found), appended)
 
     def _read_code(self, step: "Step", values: Mapping[str, object]) -> tuple[Mentions, dict[str, Mentions]]:
@@ -208,15 +210,15 @@ class InputSelector:
         if len(listed) > _MAX_LISTED or not has_project:
             excess.update(sorted(listed)[:MAX_FILES])
             listed.clear()
-        names = {*filter(_is_key, mentions.names - mentions.written - declared)}
+        names = {*filter(_is_key, mentions.names - (mentions.written - mentions.history.updated) - declared)}
         names = {name for name in names if not self._environments.above(top, name)}  # A copy would lack its packages.
         self._select_environments(use, top, declared)
-        settings = settings_files.settings_in(top, mentions, uses_environment=bool(step._environments)) - declared
+        settings = _settings_of(use, top) - declared
         present = {name for name in names | settings if self._is_file(f"{top}/{name}")}
         others = [folder for folder in self._projects if folder != top]
         elsewhere = {x for x in (names | settings) - present for folder in others if self._is_file(f"{folder}/{x}")}
-        vars(step).pop("_project_files", None)  # The step of a `Dag` may have been submitted before.
-        vars(step).pop("_project_outputs", None)
+        for attribute in ("_project_files", "_project_outputs", "_folder_name"):
+            vars(step).pop(attribute, None)  # The step of a `Dag` may have been submitted before.
         step._take_started_scripts([key for key in mentions.started_scripts if _is_key(key)])
         patterns = {text for text in mentions.patterns if _is_key(text) and not self._environments.above(top, text)}
         if not has_project:
@@ -225,6 +227,8 @@ class InputSelector:
             return
 
         step._project_outputs = self._project_outputs
+        if mentions.uses_folder_name:
+            step._folder_name = os.path.basename(self._real(top))
         computed = self._computed_in(top)
         spelled = computed.spelled(mentions, declared)
         asked = {*(present - settings), *filter(_is_file_name, names - present), *spelled.names}
@@ -327,6 +331,17 @@ def _doubts(
     tested = [] if use.step._trace else computed.maybe_missed(mentions, supplied, use.inputs)
     in_programs = [] if use.step._trace else computed.named_by_programs(mentions, supplied)
     return unnoticed.union(tested if mentions.searches_top else ()), [*tested, *in_programs]
+
+
+def _settings_of(use: _Use, top: str) -> set[str]:
+    """A workspace that R saves would be an output of a step with `./`."""
+    settings = settings_files.settings_in(top, use.mentions, uses_environment=bool(use.step._environments))
+    return settings - {settings_files.R_WORKSPACE} if ALL in use.outputs else settings
+
+
+def _is_specific(scratch: str) -> bool:
+    """Whether the pattern says more than `*`. A leading placeholder would match the files of any step."""
+    return not scratch.startswith("$") and any(map(str.isalnum, scratch))
 
 
 def _copied_files(use: _Use) -> set[str]:

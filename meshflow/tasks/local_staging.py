@@ -1,6 +1,7 @@
 """The files of a step that is debugged. It reads its volume, and changes nothing there."""
 
 import os
+import posixpath
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -53,6 +54,8 @@ class LocalStaging(Staging):
     def prepare(self, store: DataStoreDocument, files: StepFiles, scripts: Collection[str] = ()) -> Path:
         """Returns the folder in which the step works. Raises as `Staging.folder`."""
         self._inner = inner_tree([*map(str, files.inputs), *files.outputs])
+        if self._step._folder_name:
+            self._inner = posixpath.join(posixpath.dirname(self._inner[:-1]), self._step._folder_name, "")
         self.owned = self._step._owned_trees(files)
         self.find_implicit = self._step._implicit_search(files, self._data, store)
         self._working_folder.make("")

@@ -17,7 +17,7 @@ class _Tools(NamedTuple):
 
 
 _R_PROFILE = ".Rprofile"
-_R_WORKSPACE = ".RData"
+R_WORKSPACE = ".RData"
 _OF_ANY_TOOL = (".env", "matplotlibrc")
 _OF_TOOLS = (
     _Tools(("R", "Rscript", "quarto", "rpy2", "ir"), (_R_PROFILE, ".Renviron")),
@@ -57,8 +57,8 @@ def settings_in(folder: str, mentions: Mentions, *, uses_environment: bool) -> s
     files = settings_of(mentions)
     if _R_PROFILE in files and not mentions.words.isdisjoint(_ROOT_FINDERS):
         files.update(glob.glob("*.Rproj", root_dir=folder))
-    if any(map(_restores_workspace, mentions.calls)) and os.path.isfile(f"{folder}/{_R_WORKSPACE}"):
-        files.add(_R_WORKSPACE)
+    if any(map(_restores_workspace, mentions.calls)) and os.path.isfile(f"{folder}/{R_WORKSPACE}"):
+        files.add(R_WORKSPACE)
     return files.union(_LOCK_FILES) if uses_environment else files
 
 

@@ -69,6 +69,8 @@ class StagedStep(CallableStep):
     """Those of them whose absence no attempt records. They are in its fingerprint, so that a retry notices new ones."""
     _project_outputs: tuple[str, ...] | None = None
     """Patterns for the outputs of all steps of its workflow; None: its volume is not the project folder."""
+    _folder_name: str = ""
+    """That of the project, if its code asks for it. Its result depends on it."""
     _started_scripts: tuple[str, ...] = ()
     """The scripts that its command starts, and that were not submitted."""
     _environments: tuple[Any, ...] = ()
@@ -346,6 +348,7 @@ class StagedStep(CallableStep):
             store._run, self.name.partition("[")[0], self._project_outputs or (), inputs, scratch
         )
         staging.start_tree = self._start_tree
+        staging.folder_name = self._folder_name
         return staging
 
     @contextmanager

@@ -3,6 +3,7 @@
 The code is read once more, with a mark in place of each value. A path that starts with a mark becomes a template.
 """
 
+import glob
 import inspect
 import posixpath
 import re
@@ -11,13 +12,14 @@ from types import FunctionType
 from typing import TYPE_CHECKING, NamedTuple
 
 from meshflow.dependencies import python_mentions
-from meshflow.dependencies.mentions import EVERYTHING, CommandMentions, Mentions
+from meshflow.dependencies.mentions import CommandMentions, Mentions
 from meshflow.dependencies.scripts import UNKNOWN
 from meshflow.tasks.signatures import injected_of, signature_of
-from meshflow.volumes.keys import is_tree
+from meshflow.volumes.keys import ALL, is_tree
 from meshflow.volumes.patterns import Pattern
 
 if TYPE_CHECKING:
+    from meshflow.tasks.file_names import FileName
     from meshflow.tasks.step import Step
 
 _MARK = "meshflow_value_{}_"
@@ -58,29 +60,32 @@ def value_uses(step: "Step", known: Mapping[str, object], mentions: Mentions) ->
     return ValueUses(_templates(paths, names), tuple(sorted(columns)))
 
 
-def appended_outputs(
+def continued_outputs(
     step: "Step", known: Mapping[str, object], mentions: Mentions, scripts: Iterable[Mentions]
 ) -> set[str]:
-    """Patterns for the files to which a step may append. Its own code is read again with the paths of its labels."""
-    if not mentions.appended and not any(UNKNOWN in path for path in mentions.written):
+    """Patterns for the files whose old content a step may use. Its own code is read again with its output paths."""
+    history = mentions.history
+    if not (history.appended or history.updated) and not any(UNKNOWN in path for path in history.replaced):
         return set()
-    labelled = [
-        *zip(step._outputs.labels, step._outputs, strict=False),
-        *([("log", step._log.name)] if step._log else []),
-    ]
-    paths = {
-        label: name.render(step.name, {each: known.get(each, UNKNOWN) for each in name.placeholders})
-        for label, name in labelled
-    }
+
+    def path_of(name: "FileName") -> str:
+        return name.render(step.name, {each: known.get(each, UNKNOWN) for each in name.placeholders})
+
+    labelled = {label: path_of(name) for label, name in zip(step._outputs.labels, step._outputs, strict=False)}
+    labelled.update({"log": path_of(step._log.name)} if step._log else {})
     function = getattr(step, "_function", None)
     plain = inspect.unwrap(function) if function is not None else None
-    if paths and type(plain) is FunctionType:
-        own = python_mentions.of_code(plain.__code__, paths)
-    elif paths and step._job_role == "command":
-        own = CommandMentions().read(step._foreseen_commands({**known, **paths}))
-    else:
-        return mentions.appended
-    return (mentions.appended - {EVERYTHING}).union(own.appended, *(each.appended for each in scripts))
+    own = history
+    if type(plain) is FunctionType:
+        own = python_mentions.of_code(plain.__code__, labelled).history
+    elif step._job_role == "command":
+        own = CommandMentions().read(step._foreseen_commands({**known, **labelled})).history
+    paths = {*history.appended, *history.updated} - {UNKNOWN} - own.replaced | own.appended | own.updated
+    paths.discard(UNKNOWN)
+    if any(UNKNOWN in each.appended | each.updated for each in (own, *(script.history for script in scripts))):
+        outputs = {path.removeprefix(ALL) + UNKNOWN * is_tree(path) for path in map(path_of, step._outputs)}
+        paths |= outputs - ((own.replaced | history.replaced) - {UNKNOWN})
+    return {glob.escape(path).replace(UNKNOWN, "*") for path in paths}
 
 
 def _templates(paths: Iterable[str], names: Sequence[str]) -> tuple[str, ...]:

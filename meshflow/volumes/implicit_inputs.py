@@ -64,7 +64,7 @@ class Wanted(NamedTuple):
     own: tuple[str, ...] = ()
     """The folders of the project that it creates or removes itself, and the files that it removes."""
     appended: tuple[str, ...] = ()
-    """Patterns for the files that it may extend, in which a star matches slashes too."""
+    """Patterns for the files whose old content it may use, in which a star matches slashes too."""
     discarded: tuple[str, ...] = ()
     """The `scratch` of the other steps."""
 

@@ -13,7 +13,7 @@ from meshflow.protocol.dependencies import Dependency
 from meshflow.protocol.outcomes import Topic
 from meshflow.volumes import remarks
 from meshflow.volumes.file_ref import FileRef
-from meshflow.volumes.keys import fits_scratch, format_keys, is_tree
+from meshflow.volumes.keys import covers, fits_scratch, format_keys, is_outside, is_tree
 from meshflow.volumes.missed_files import AttemptFiles, MissedFiles, Misses, partial_trees
 from meshflow.volumes.places import folder_of
 from meshflow.volumes.project_names import StepInProject
@@ -32,6 +32,8 @@ class ProjectStaging(Staging):
     may_repeat = False
     start_tree = ""
     """The subfolder in which its code starts."""
+    folder_name = ""
+    """The exact name of the project, if its code asks for that."""
     _missed_files: MissedFiles
     _dependencies: list[Dependency]
     """Those on the supplied files. Before the check of absolute paths, they would count as uses of this host's disk."""
@@ -43,10 +45,13 @@ class ProjectStaging(Staging):
         """Within `folder`: the code of the step runs within this block."""
         return self._missed_files.watching()
 
-    def _top_tree(self) -> str:
+    def _top_tree(self, names: Sequence[str]) -> str:
         """The name of the project. Commands may use their working directory without quotes."""
-        name = _UNSAFE_SIGN.sub("_", os.path.basename(str(folder_of(self._volume))))
-        return f"{name}/" if name else super()._top_tree()
+        name = self.folder_name or _UNSAFE_SIGN.sub(
+            "_", os.path.basename(os.path.normpath(folder_of(self._volume) or "/"))
+        )
+        is_taken = any(covers(f"../{name}/", f"{each}/") for each in names if is_outside(each))
+        return super()._top_tree(names) if is_taken or not name else f"{name}/"
 
     def _prepare(
         self, inputs: Sequence[str | FileRef], outputs: Sequence[str], folder: str, scripts: Collection[str] = ()

@@ -212,7 +212,7 @@ class Staging:
                 if storage.folder is not None:  # Before a restart, this host may have worked there.
                     retain_orphans(f"{storage.folder}/{WORK_AREA}")
             names = [*map(str, inputs), *outputs]
-            self._inner = inner_tree(names).removesuffix(_INNER) + self._top_tree()
+            self._inner = inner_tree(names).removesuffix(_INNER) + self._top_tree(names)
             trees = frozenset([tree for name in names for tree in trees_of(name)])
             trees = frozenset(filterfalse(self._is_owned, trees)) if self.owned else trees
             trees = frozenset([*trees_of(self._inner), *(self._inner + tree for tree in trees)])
@@ -262,8 +262,8 @@ class Staging:
         for key in outputs:
             self._make_folders(max(filterfalse(self._is_owned, trees_of(key)), default="") if self.owned else key)
 
-    def _top_tree(self) -> str:
-        """The name of the folder in which the step works, with a slash."""
+    def _top_tree(self, names: Sequence[str]) -> str:
+        """The name of the folder in which a step with these files works, with a slash."""
         return _INNER
 
     def _implicit_keys(self) -> Sequence[str]:

@@ -39,3 +39,16 @@ def test_the_submitted_script_runs(node: Node, tmp_path: Path) -> None:
     (tmp_path / "say.sh").write_text("echo edited")
     with meshflow.local(1) as client:
         assert client.submit_packed(submission).result(timeout=PATIENCE_S) == [{"said": "submitted"}] * 4
+
+
+@pytest.mark.system
+@pytest.mark.usefixtures("watched_lookups")
+@pytest.mark.parametrize("node", ["real podman"], indirect=True)
+def test_a_container_gets_a_file_that_it_has_missed(node: Node, tmp_path: Path, caplog) -> None:
+    (tmp_path / "flow.py").write_text(SCRIPT.format(image=node.image))
+    (tmp_path / "say.sh").write_text("cat `echo gfc.lacol | rev` 2>/dev/null || echo default")
+    (tmp_path / "local.cfg").write_text("local\n")
+    submission = pack(Workflow.from_name(str(tmp_path / "flow.py")))
+    with meshflow.local(1) as client:
+        assert client.submit_packed(submission).result(timeout=PATIENCE_S)[0] == {"said": "local"}
+    assert "looked for: files (local.cfg)" in caplog.text

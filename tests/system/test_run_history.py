@@ -177,6 +177,14 @@ def test_command_starts_neither_waiting_runs_nor_schedules(host):
     assert set(before) == {"queued"}
 
 
+def test_command_names_a_schedule_that_would_undo_its_results(host):
+    host.start("lab1")
+    host.await_ready()
+    schedule = ok(host, "schedule", "add", "0 6 1 1 *", "scan").strip()
+    host.write("scan.py", SCRIPT.replace("sum(parts)", "2 * sum(parts)"))
+    assert f"meshflow schedule update {schedule}" in host.cli("run", "scan").stderr
+
+
 @pytest.mark.parametrize("has_node", [False, True])
 def test_run_is_seen_and_cancelled_from_another_terminal(host, has_node):
     if has_node:

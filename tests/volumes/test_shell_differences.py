@@ -7,7 +7,9 @@ import pytest
 
 import meshflow
 from meshflow.dependencies import python_mentions
-from meshflow.dependencies.mentions import CommandMentions
+from meshflow.dependencies.mentions import CommandMentions, Mentions
+from meshflow.dependencies.scripts import UNKNOWN
+from meshflow.tasks.settings_files import settings_in
 from tests.volumes.pipelines import ran
 from tests.volumes.test_implicit_inputs import notes, outputs, run, step
 from tests.volumes.test_project_scripts import completed, packed, write
@@ -27,6 +29,10 @@ def top(tmp_path):
     return tmp_path / "study-7"
 
 
+def with_unknown_parts(patterns):
+    return {pattern.replace("*", UNKNOWN) for pattern in patterns}
+
+
 def test_the_working_directory_has_the_name_of_the_project(client, top):
     assert notes(run(client, top, step("name", "basename `pwd`"))) == "[]"
     assert outputs(top) == {"name": b"study-7\n"}
@@ -34,8 +40,95 @@ def test_the_working_directory_has_the_name_of_the_project(client, top):
 
 def test_an_unquoted_working_directory_works_in_a_project_with_any_name(client, tmp_path):
     top = tmp_path / "My study: 2"
-    completed(run(client, top, step("name", "cd `pwd` && basename `pwd`")))
-    assert outputs(top) == {"name": b"My_study__2\n"}
+    completed(run(client, top, step("name", "cd `pwd` && echo there")))
+    assert outputs(top) == {"name": b"there\n"}
+
+
+@pytest.mark.parametrize("command", ['basename "`pwd`"', "$python -c 'import pathlib; print(pathlib.Path.cwd().name)'"])
+def test_a_step_that_asks_for_the_name_of_its_folder_follows_a_copy_of_the_project(client, tmp_path, command):
+    completed(run(client, tmp_path / "Sample 1", step("name", command)))
+    copy = shutil.copytree(tmp_path / "Sample 1", tmp_path / "Sample 2")
+    completed(run(client, copy))
+    assert outputs(tmp_path / "Sample 1") == {"name": b"Sample 1\n"}
+    assert outputs(copy) == {"name": b"Sample 2\n"}
+
+
+def test_a_volume_may_end_in_two_dots(client, top):
+    volume = f"volume=__import__('meshflow').Volume('p', '{top}/in/..')"
+    completed(run(client, top, step("name", "pwd | rev | cut -d/ -f1 | rev", volume)))
+    assert outputs(top) == {"name": b"study-7\n"}
+
+
+def test_a_folder_beside_the_project_may_have_the_name_of_the_working_directory(client, tmp_path):
+    write(tmp_path, {"a b/x": "own\n", "a_b/x": "beside\n"})
+    completed(run(client, tmp_path / "a b", step("both", "cat x ../a_b/x", "inputs=['x', '../a_b/x']")))
+    assert outputs(tmp_path / "a b") == {"both": b"own\nbeside\n"}
+
+
+@pytest.mark.parametrize(
+    ("script", "code"),
+    [
+        ("a.py", "c = Path('c.txt')\nif not c.exists():\n    c.open('w').write('default')\nprint(c.read_text())"),
+        ("a.py", "if not os.path.exists('c.txt'):\n    open('c.txt', 'w').write('x')\nprint(open('c.txt').read())"),
+        ("a.sh", "[ -f c.txt ] || echo default > c.txt; cat c.txt; echo"),
+    ],
+)
+def test_a_default_does_not_replace_a_file_of_the_project(client, top, script, code):
+    is_python = script.endswith(".py")
+    write(top, {"c.txt": "tuned", script: "import os\nfrom pathlib import Path\n" * is_python + code})
+    assert notes(run(client, top, step("c", f"{'$python' if is_python else 'sh'} {script}"))) == "[]"
+    assert outputs(top) == {"c": b"tuned\n"}
+
+
+UPDATE = (
+    "import os, sys\np = sys.argv[1]\nold = open(p).read() if os.path.exists(p) else ''\nopen(p, 'w').write(old + 'x')"
+)
+
+
+@pytest.mark.parametrize(
+    ("command", "is_told"),
+    [
+        ("$python update.py $o", True),
+        ("rm -f $o && $python update.py $o", False),
+        ("[ -f $o ] || echo 1 > $o", True),
+        ('echo 1 > $o && echo done >> "$$NO_LOG" || true', False),
+    ],
+)
+def test_an_update_of_an_output_is_told(client, top, command, is_told):
+    write(top, {"update.py": UPDATE, "out/o": "old"})
+    done = run(client, top, f"ShellTask('s', {command!r}, outputs={{'o': 'out/o'}})()")
+    assert ("start empty: s (out/o)" in notes(done)) is is_told
+
+
+@pytest.mark.parametrize(
+    ("code", "appended", "updated"),
+    [
+        ('f <- "a.csv"\nif (file.exists(f)) x <- read.csv(f)\nwrite.csv(rbind(x, y), f)', set(), {"a.csv"}),
+        ("if (file.exists(f)) file.remove(f)\ncat(1, file = f, append = TRUE)", set(), set()),
+        ('cat("head", file = log); cat(1, file = log, append = TRUE)', set(), set()),
+        ("write.table(x, args[1], append = TRUE)", {"*"}, set()),
+        ("write.table(x,\n  append = TRUE)", {"*"}, set()),
+        ('if (!file.exists(input)) stop("no")\nsaveRDS(x, output)', set(), set()),
+    ],
+)
+def test_r_code_shows_which_old_files_it_uses(code, appended, updated):
+    found = Mentions()
+    found.add_text(code)
+    assert (found.history.appended, found.history.updated) == (with_unknown_parts(appended), updated)
+
+
+def test_a_script_that_resolves_its_own_path_resolves_no_input():
+    assert not CommandMentions().read(['HERE=$(dirname "$(realpath "$0")")']).resolves_links
+    assert CommandMentions().read(['HERE=$(realpath "$0"); realpath "$1"']).resolves_links
+
+
+def test_each_command_of_a_list_starts_at_the_top():
+    assert CommandMentions().read(["cd data && cat a > b", "python b.py"]).started_scripts == ["b.py"]
+
+
+def test_scratch_named_after_a_row_is_not_that_of_any_folder(client, top):
+    lines = step("a", "echo 1", "scratch=['$sample/']"), step("b", "cat in/a.txt")
+    assert notes(run(client, top, *lines)) == "[]"
 
 
 def test_appending_to_an_existing_output_is_told(client, top):
@@ -70,7 +163,7 @@ def test_appending_to_an_existing_output_is_told(client, top):
     ],
 )
 def test_python_code_shows_to_which_files_it_appends(code, appended):
-    assert python_mentions.of_source(code).appended == appended
+    assert python_mentions.of_source(code).history.appended == with_unknown_parts(appended)
 
 
 @pytest.mark.parametrize(
@@ -81,11 +174,12 @@ def test_python_code_shows_to_which_files_it_appends(code, appended):
         ("echo 1 | tee -a a", {"a"}),
         ('for s in 1 2; do echo >> "out/$s.txt"; done', {"out/*.txt"}),
         ('echo 1 > "$1"; echo 2 >> "$1"', set()),
-        ("""Rscript -e 'cat(1, file = "a", append = TRUE)'""", {"*"}),
+        ("""Rscript -e 'cat(1, file = "a", append = TRUE)'""", {"a"}),
+        ("sqlite3 r.db 'create table if not exists t(a)'", {"r.db"}),
     ],
 )
 def test_a_command_shows_to_which_files_it_appends(code, appended):
-    assert CommandMentions().read([code]).appended == appended
+    assert CommandMentions().read([code]).history.appended == with_unknown_parts(appended)
 
 
 def test_an_old_copy_of_the_scratch_of_another_step_is_named(client, top):
@@ -153,6 +247,13 @@ def test_r_restores_its_workspace(client, top):
     assert outputs(top) == {"r": b"TRUE"}
 
 
+def test_the_root_marker_of_r_and_the_lock_file_of_an_environment_are_settings(top):
+    write(top, {"study.Rproj": ""})
+    assert "study.Rproj" in settings_in(str(top), Mentions(words={"Rscript", "here"}), uses_environment=False)
+    assert {"study.Rproj", "uv.lock"}.isdisjoint(settings_in(str(top), Mentions(words={"R"}), uses_environment=False))
+    assert "uv.lock" in settings_in(str(top), Mentions(), uses_environment=True)
+
+
 def test_a_step_on_another_volume_names_a_folder_that_it_has_missed(client, top, tmp_path):
     write(tmp_path / "lab", {"masks/a": ""})
     lines = (
@@ -186,3 +287,5 @@ def test_a_later_output_in_a_file_of_paths_is_only_named_if_the_step_looks_for_i
     lines = step("a", "sh a.sh"), step("b", "sh b.sh"), step("sum", "echo 2")
     write(top, {"out/sum": "old"})
     assert "has: b (out/sum);" in notes(run(client, top, *lines))
+    completed(run(client, top))
+    assert "b" not in ran(completed(run(client, top)))

@@ -3,7 +3,7 @@
 import gc
 import os
 from collections.abc import Callable, Mapping
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext, suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -23,6 +23,7 @@ from meshflow.cli.arguments import (
 from meshflow.cli.base import command, has_connect_option, hint, load_config, mesh_options, open_client
 from meshflow.cli.plan import part_options, plan_options, show_plan
 from meshflow.cli.submission import load_submission
+from meshflow.errors import MeshflowError
 from meshflow.rare_collection import rarely_collected
 from meshflow.session.history import NODE_NAME
 
@@ -31,6 +32,7 @@ if TYPE_CHECKING:
     from meshflow.client.client import Client
     from meshflow.config.config import Config
     from meshflow.packing.submission import Submission
+    from meshflow.session.runs.handle import RunHandle
 
 
 @command("run")
@@ -101,7 +103,7 @@ def run(
                 opened, config, workflow, load, queue, slots, resources, temporary, output_file, timeout
             )
         from meshflow.cli.foreground import follow_here, follow_on_mesh, needs_check
-        from meshflow.cli.other_runs import after_identical_runs, note_other_run
+        from meshflow.cli.other_runs import after_identical_runs
         from meshflow.client.exit_codes import exit_code_for_state
         from meshflow.protocol.records import State
 
@@ -109,8 +111,8 @@ def run(
         if not is_remote:
             locks.enter_context(after_identical_runs(client.config.settings.mesh.name, submission, part, timeout))
         started = client.submit_packed(submission, keep_going=keep_going, remake=remake, trace=trace, **part._asdict())
+        _note_other_work(client if is_remote else None, config, started, submission, is_kept=is_kept)
         if is_remote:
-            note_other_run(started, submission)
             state = follow_on_mesh(started, output, output_file, timeout, client.config.settings.mesh.connect)
         else:
             state = follow_here(started, output, output_file, timeout, check, is_kept=is_kept)
@@ -120,6 +122,29 @@ def run(
 
             debug_here(started, None, same_code=True)
     ctx.exit(exit_code_for_state(state))
+
+
+def _note_other_work(
+    remote: "Client | None", config: "Config", started: "RunHandle", submission: "Submission", *, is_kept: bool
+) -> None:
+    """Open runs and outdated schedules. A private node sees no schedules, so a node of this host is asked."""
+    from meshflow.cli.other_runs import note_other_run
+
+    if remote is not None:
+        note_other_run(started, submission)
+    elif not (is_kept and _has_local_node(config)):
+        return
+    from meshflow.cli.outdated_schedules import note_outdated_schedules
+
+    with suppress(MeshflowError), open_client(config) if remote is None else nullcontext(remote) as client:
+        note_outdated_schedules(client, started.record)
+
+
+def _has_local_node(config: "Config") -> bool:
+    from meshflow.network.folder import runtime_folder
+
+    runtime = runtime_folder(config.settings.mesh.name, os.environ)
+    return runtime.exists() and bool(runtime.peers())
 
 
 def _check_options(output_file: Path | None, unusable: Mapping[str, object]) -> None:

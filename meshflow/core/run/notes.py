@@ -161,8 +161,8 @@ WORDINGS = {
         "declare them in inputs=, and if a step writes them, in its outputs=",
     ),
     Topic.APPENDED_OUTPUT: Wording(
-        "steps may have appended to outputs, which replace older files and start empty: ",
-        "to extend a file, use a task without declared files; if this is meant, remove or empty the output first",
+        "steps may have expected the old content of outputs, which start empty: ",
+        "to extend or keep a file, use a task without declared files; to replace it, let the step remove it first",
     ),
     Topic.SHELL_VARIABLE: Wording(
         "tasks have read variables that only the submitter's shell has: ",
