@@ -23,6 +23,7 @@ _MAX_LINE = 100_000
 _DOLLAR = "\0"
 _STEM = "%"
 _ASSIGNMENT = re.compile(r"(?:(?:export|override)\s+)*([\w.-]+)\s*(:{0,2}|[?+!])=\s*(.*)")
+_VARIABLE = re.compile(r"(?:\$[({]|\$\$)([A-Z]\w*)")
 _INCLUDE = re.compile(r"[-s]?include\s+(.*)")
 _RULE = re.compile(r"([^:=]+)::?([^=]*)")
 _REFERENCE = re.compile(r"\$(?:\(([^()$]*)\)|\{([^{}$]*)\}|([^({]))")
@@ -46,6 +47,13 @@ def files_of(call: Sequence[str], project: str) -> list[str]:
     return _MakeCall(project, call[1:]).paths() if posixpath.basename(call[0]) in _PROGRAMS else []
 
 
+def variables_of(words: Sequence[str], folder: str) -> set[str]:
+    """Those that the calls of `make` in a command take from their environment."""
+    calls = CommandMentions().read([words]).calls
+    makes = (_MakeCall(folder, call[1:]) for call in calls if posixpath.basename(call[0]) in _PROGRAMS)
+    return {name for make in makes for name in make.open_variables()}
+
+
 class _MakeCall:
     def __init__(self, project: str, arguments: Sequence[str]) -> None:
         self._project = project
@@ -53,6 +61,8 @@ class _MakeCall:
         self._goals: list[str] = []
         self._given: dict[str, str] = {}
         self._variables: dict[str, str] = {}
+        self._fixed: set[str] = set()
+        """The variables whose values ignore the environment."""
         self._rules: dict[str, list[_Rule]] = {}
         self._files: list[str] = []
         self._commands: list[str] = []
@@ -63,6 +73,11 @@ class _MakeCall:
 
     def paths(self) -> list[str]:
         return [posixpath.normpath(posixpath.join(self._project, self._folder, name)) for name in self._files]
+
+    def open_variables(self) -> set[str]:
+        texts = map(self._text_of, self._files)
+        used = {name for text in texts for name in _VARIABLE.findall(text)}
+        return used - self._fixed - self._given.keys()
 
     def mentions(self) -> Mentions:
         targets = [name for name in self._rules if not name.startswith(".") and _STEM not in name]
@@ -125,6 +140,8 @@ class _MakeCall:
                     self._rules.setdefault(target, []).append(rule)
 
     def _assign(self, name: str, operator: str, value: str) -> None:
+        if operator not in ("+", "?"):
+            self._fixed.add(name)
         if operator == "+":
             value = f"{self._variables.get(name, '')} {value}"
         if operator != "?" or name not in self._variables:

@@ -40,6 +40,7 @@ _MAKING_NO_SCRIPT = frozenset(
 )
 """These only write where their output is redirected."""
 
+_PROGRAM_FOLDERS = ("./", "bin/", "scripts/")
 _PYTHON = re.compile(r"python[\d.]*")
 _COMPUTED = re.compile(rf"{UNKNOWN}|\$_")
 _TEMPLATE_FIELD = re.compile(r"%[\d.]*[sdif]|(?<!\$)\{\w*(?::[\w.]*)?\}")
@@ -413,7 +414,9 @@ def _started_script(program: str, arguments: Sequence[str]) -> str:
     if name in ("awk", "gawk") and arguments[:1] == ["-f"]:
         return "".join(word for word in arguments[1:2] if word.endswith(".awk"))
     if not _INTERPRETER.fullmatch(name):
-        return program if program.startswith("./") or ("/" in program and program.endswith(SUFFIXES)) else ""
+        return (
+            program if program.startswith(_PROGRAM_FOLDERS) or ("/" in program and program.endswith(SUFFIXES)) else ""
+        )
     words = [word for word in arguments if not word.startswith("--")]
     if name in SHELLS or _PYTHON.fullmatch(name):
         words = [*dropwhile(_SWITCH.fullmatch, words)]

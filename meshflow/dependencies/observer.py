@@ -738,8 +738,12 @@ class Observer:
         if file_events.is_of_task(frame):
             words = [arguments] if isinstance(arguments, str | bytes | PurePath) else arguments
             given = {} if variables is None else variables_of(variables)
-            for note in (shell_variables.note_command, shell_settings.note_command):
-                note([*map(os.fsdecode, words)], _code_since(recording, count), given)
+            texts = [*map(os.fsdecode, words)]
+            code = _code_since(recording, count)
+            for name in shell_variables.read_by(texts, code, os.fsdecode(folder or ".")):
+                if name not in given or given[name] == os.environ.get(name):
+                    self.record_variable(name)
+            shell_settings.note_command(texts, code, given)
 
     def _on_hdf5(self, item: Any, *_: object) -> None:
         """A link or a virtual dataset may lead to another file."""

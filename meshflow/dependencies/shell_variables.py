@@ -2,11 +2,12 @@
 
 import os
 import re
-from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import lru_cache, partial
 from typing import Any
 
+from meshflow.dependencies.command_settings import missing_variable
 from meshflow.dependencies.environment import is_of_host, variable_state
 from meshflow.dependencies.named_files import read_text
 from meshflow.dependencies.paths import WORKING_FOLDER, dependency_name
@@ -24,6 +25,7 @@ _EXPANSION = re.compile(r"(?<!\\)\$\{?([A-Za-z_]\w*)")
 _ASSIGNMENT = re.compile(r"""\b(\w+)=(?!\S*\$\{?\1\b)|\b(?:for|read(?: -r)?) (\w+)|environ\[["'](\w+)["']\] *=(?!=)""")
 """`X=${X:-1}` is none, because it reads the variable first."""
 _SHELL_SCRIPT = re.compile(r"#!.*\b(?:ba|da|z|k)?sh\b")
+_MAKE = re.compile(r"\bg?make\b")
 
 _REMOVED_IN_ENVIRONMENTS = ("PYTHONPATH", "PYTHONHOME")
 
@@ -45,10 +47,11 @@ def checked_state(variable: Dependency) -> str:
     return state
 
 
-def note_command(words: Sequence[str], code: Iterable[str], given: Container[str], *, is_step: bool = False) -> None:
-    """The running task starts a command with the `given` variables. `code` has the paths of its programs and scripts.
-    `is_step`: it gets only those variables of the node that it names in `inherit`."""
-    read, assigned = _names_in(" ".join(words), is_shell=True)
+def read_by(words: Sequence[str], code: Iterable[str], folder: str) -> list[str]:
+    """The variables that a command reads when it starts in this folder. `code` has the paths of its programs and
+    scripts."""
+    command = " ".join(words)
+    read, assigned = _names_in(command, is_shell=True)
     for path in code:
         if dependency_name(path) or WORKING_FOLDER in path:
             text = read_text(path)
@@ -56,13 +59,19 @@ def note_command(words: Sequence[str], code: Iterable[str], given: Container[str
             read_here, assigned_here = _names_in(text, is_shell=is_shell)
             read |= read_here
             assigned |= assigned_here
-    for name in sorted(read - assigned):
-        if name in given:
-            continue
-        if not is_step:
-            note_read(name)
-        elif _is_expected(name):
-            task_notes.add(Note(Topic.SHELL_VARIABLE, f"{name} (missing in inherit=)", step=name))
+    if "make" in command and _MAKE.search(command):
+        from meshflow.dependencies.makefiles import variables_of  # Few commands need it.
+
+        read |= variables_of(words, folder)
+    return sorted(read - assigned)
+
+
+def note_missing_in_step(names: Iterable[str]) -> list[Dependency]:
+    """A command of the running step reads these variables, and does not get them. Returns what its result records."""
+    missing = [name for name in names if not is_of_host(name) and not _is_removed(name)]
+    for name in filter(_is_expected, missing):
+        task_notes.add(Note(Topic.SHELL_VARIABLE, f"{name} (missing in inherit=)", step=name))
+    return [*map(missing_variable, missing)]
 
 
 def watch_pydantic_settings(record: Callable[[str], None], module: object) -> None:
@@ -96,9 +105,11 @@ def failure_remark() -> str:
 
 
 def _is_expected(name: str) -> bool:
-    if name in _REMOVED_IN_ENVIRONMENTS and profile_of(misfit.profile).environment is not None:
-        return False
-    return submitter_shell.has_variable(misfit.profile, name) and not is_of_host(name)
+    return not _is_removed(name) and submitter_shell.has_variable(misfit.profile, name) and not is_of_host(name)
+
+
+def _is_removed(name: str) -> bool:
+    return name in _REMOVED_IN_ENVIRONMENTS and profile_of(misfit.profile).environment is not None
 
 
 def _is_on_node(name: str) -> bool:

@@ -106,8 +106,12 @@ def _is_own_folder(folder: str) -> bool:
 def has_variable(profile: bytes, name: str) -> bool:
     """Whether the shell of this profile has a variable of this name."""
     shell = profile_of(profile).shell
-    checksum = _checksum(name.encode(errors="surrogateescape"))
-    return shell is not None and checksum in _CHECKSUMS.findall(shell.names)
+    return shell is not None and is_set_in(shell, name)
+
+
+def is_set_in(shell: Shell, name: str) -> bool:
+    """Whether this shell has a variable of this name."""
+    return _checksum(name.encode(errors="surrogateescape")) in _CHECKSUMS.findall(shell.names)
 
 
 @lru_cache(maxsize=4)

@@ -167,8 +167,11 @@ class ShellTask(CommandStep):
         words = arguments_of(command)
         code = () if observer.is_tracing else observer.record_command(words, cwd or ".", env or os.environ)
         with observer.paused():
-            shell_variables.note_command(words, code, {*env, *self._inherit}, is_step=True)
+            read = shell_variables.read_by(words, code, cwd or ".")
+            missing = [name for name in read if name not in env and name not in self._inherit]
             shell_settings.note_command(words, code, env)
+        if missing:
+            observer.add(*shell_variables.note_missing_in_step(missing))
         try:
             with nullcontext() if observer.is_tracing else observer.paused():
                 group = running(command, stdout=out, stderr=err, cwd=cwd, env=env | added if added else env)

@@ -103,6 +103,8 @@ class ImplicitInputs:
         """The files that are only withheld because their pattern may mean files that the step makes."""
         self.listed_folders: list[str] = []
         """Those of which it gets all files."""
+        self.folders_without_files: list[str] = []
+        """Those of them that the project has, and that no file brings into the working folder."""
         self._absent: set[str] = set()
         """The names that it asks for, and that the volume lacks."""
         self._searched: set[str] = set()
@@ -138,6 +140,11 @@ class ImplicitInputs:
     def folders_of_absent_files(self) -> set[str]:
         """The folders in which it would find nothing anyway."""
         return {tree for key in (*self._absent, *self._searched) for tree in trees_of(key)}
+
+    @property
+    def searched_in_vain(self) -> set[str]:
+        """The folders of the patterns that it asks for, and that match nothing."""
+        return {tree for key in self._searched for tree in trees_of(key)}
 
     def is_searched(self, tree: str) -> bool:
         """Whether its code is known to list this folder."""
@@ -260,6 +267,8 @@ class ImplicitInputs:
         self._storage.record(Kind.INPUTS, name, "\n".join(sorted(found)))
         if is_folder:
             self.listed_folders.append(name)
+            if not keys and {*self.own}.isdisjoint(covering(name)) and self._has_folder(name):
+                self.folders_without_files.append(name)
         elif not found:
             self._searched.add(pattern.top)
         self.withheld.update(filter(self.is_listed, keys))

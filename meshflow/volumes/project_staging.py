@@ -57,7 +57,8 @@ class ProjectStaging(Staging):
         self, inputs: Sequence[str | FileRef], outputs: Sequence[str], folder: str, scripts: Collection[str] = ()
     ) -> None:
         super()._prepare(inputs, outputs, folder, scripts)
-        self._make_folders(self.start_tree)
+        for tree in (self.start_tree, *(() if self._found is None else self._found.folders_without_files)):
+            self._make_folders(tree)
         staged = [*self._external_inputs, *self.supplied, self.start_tree]
         trees = partial_trees(staged, [*map(str, inputs), *outputs])
         code = [*scripts, self.start_tree, *(key for key in self._external_inputs if key.endswith(".py"))]

@@ -31,7 +31,8 @@ def test_a_command_reads_the_variables_that_it_names(monkeypatch, tmp_path, comm
     monkeypatch.delenv("LIMIT")
     (path := tmp_path / (name or "unused")).write_text(script)
     task_notes.take()
-    shell_variables.note_command([command], [str(path)], ())
+    for read in shell_variables.read_by([command], [str(path)], "."):
+        shell_variables.note_read(read)
     assert [note.detail for note in task_notes.take()] == ["LIMIT"] * is_read
 
 
@@ -60,5 +61,6 @@ def test_a_script_reads_the_variables_of_its_settings_classes(monkeypatch, tmp_p
         monkeypatch.setattr(misfit, "profile", Profile(shell=submitter_shell.describe()).encoded())
     (tmp_path / "a.py").write_text(classes)
     task_notes.take()
-    shell_variables.note_command(["python a.py"], [str(tmp_path / "a.py")], ())
+    for read in shell_variables.read_by(["python a.py"], [str(tmp_path / "a.py")], "."):
+        shell_variables.note_read(read)
     assert [note.detail for note in task_notes.take()] == expected

@@ -304,3 +304,21 @@ def test_a_kept_result_names_the_locale_that_the_node_had_adopted(shell):
     assert kept in shell.submit()
     shell.flow(own)
     assert kept not in shell.submit()
+
+
+def test_a_kept_result_follows_or_names_a_variable_that_its_command_reads(shell):
+    shell.write("a.py", "import os\nprint('script', os.getenv('GAIN', 'default'))")
+    shell.write("Makefile", "GAIN ?= default\nFIXED = 1\nall:\n\t@echo make $(GAIN) $(FIXED)")
+    top = """
+@task(cache=True)
+def start(command):
+    return subprocess.check_output(command, shell=True, text=True)
+"""
+    step = 'ShellTask("step", "make > o", outputs=["o"], cache=True)()'
+    shell.flow(f"{step}; return start.map(['python a.py', 'make'])", top)
+    assert "GAIN" not in shell.type("meshflow run flow.py")
+    said = shell.type("GAIN=7 FIXED=2 meshflow run flow.py")
+    assert "script 7" in said
+    assert "make 7 1" in said
+    assert "the variable GAIN unset (your shell has it, but it is missing in inherit=)" in said
+    assert "FIXED" not in said

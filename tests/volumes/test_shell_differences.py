@@ -271,6 +271,7 @@ def test_a_step_on_another_volume_names_a_folder_that_it_has_missed(client, top,
     [
         ("cd tools && python a.py", ["tools/a.py"]),
         ("cd tools; python ../a.py", ["a.py"]),
+        ("bin/model > out", ["bin/model"]),
         ("(cd tools; cat a > b); python a.py", []),
         ("cd $HOME && python a.py", []),
         ("cd /opt && python a.py", []),
@@ -289,3 +290,19 @@ def test_a_later_output_in_a_file_of_paths_is_only_named_if_the_step_looks_for_i
     assert "has: b (out/sum);" in notes(run(client, top, *lines))
     completed(run(client, top))
     assert "b" not in ran(completed(run(client, top)))
+
+
+@pytest.mark.parametrize("search", ["sorted(Path('conf').glob('*.ini'))", "sorted(Path('conf').iterdir())"])
+def test_a_function_may_search_an_empty_folder(client, top, search):
+    (top / "conf").mkdir()
+    lines = (
+        "@task(outputs=['out/f'], cache=True)",
+        "def f():",
+        f"    Path('out/f').write_text(str(len({search})))",
+        "f()",
+    )
+    assert notes(run(client, top, *lines)) == "[]"
+    assert outputs(top) == {"f": b"0"}
+    write(top, {"conf/a.ini": ""})
+    completed(run(client, top))
+    assert outputs(top) == {"f": b"1"}
