@@ -75,6 +75,7 @@ _FOLDER_NAME = re.compile(r"\bbasename\W{1,6}(?:pwd|PWD|getwd|(?:here::)?here\(\
 _RESOLVES_IN_CODE = re.compile(r"\b(?:normalizePath|Sys[.]readlink|path_real|realpath|readlink)\(")
 _RESOLVING_PROGRAMS = ("realpath", "readlink")
 _RESOLVES_OWN_PATH = re.compile(r"""\b(?:realpath|readlink)(?: +-\S*)* +(?:"?\$\(dirname +)?"?\$\{?(?:0|BASH_SOURCE)""")
+_LINK_TESTS = (("-type", "f"), ("-type", "l"))
 _DATABASE_SHELLS = ("sqlite3", "duckdb")
 _INSISTS = re.compile(r"\b(?:stop|stopifnot|assert|abort|error|die|quit|exit|rm|mkdir|dir[._]create)\b")
 
@@ -338,6 +339,8 @@ class CommandMentions:
             self._own_paths -= 1
         elif name in _RESOLVING_PROGRAMS:
             self.found.resolves_links |= not all(word.endswith(SUFFIXES) for word in operands)
+        elif name == "find":
+            self.found.resolves_links |= "-L" not in rest and any(each in _LINK_TESTS for each in pairwise(rest))
         elif name in _DATABASE_SHELLS and EXTENDS_TABLE.search(" ".join(rest)) and paths:
             self.found.history.append(paths[0])
         elif name in ("[", "[[", "test"):

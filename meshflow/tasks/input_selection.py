@@ -25,6 +25,7 @@ from meshflow.tasks import settings_files
 from meshflow.tasks.computed_names import ComputedNames
 from meshflow.tasks.environment_selection import EnvironmentSelector
 from meshflow.tasks.linked_inputs import warn_of_copied_links
+from meshflow.tasks.module_path import missed_module, warn_of_missed_modules
 from meshflow.tasks.repository_use import uses_repository, warn_of_missing_repository
 from meshflow.tasks.value_selection import ValueUses, condensed, continued_outputs, value_uses
 from meshflow.volumes.implicit_inputs import MAX_FILES
@@ -121,10 +122,18 @@ class InputSelector:
                     use.mentions.names -= {name for name in script.names if first_writers.get(name, 0) > index}
             required = {text for text in use.mentions.patterns if pattern_counts[text] == 1}
             self._select(use, required, _scratch_of_others(use, required, with_scratch))
+        self._warn_of_differences(uses)
+
+    def _warn_of_differences(self, uses: Sequence[_Use]) -> None:
+        """Those from the user's shell that are known before the run."""
+        top = self._projects[0]
+        warn_of_missed_modules(
+            {use.step.name: missed_module(use.step, use.scripts, top) for use in uses if use.scripts}
+        )
         asking_git = [use.step.name for use in uses if uses_repository(use.mentions, use.inputs)]
-        warn_of_missing_repository(asking_git, self._projects[0])
+        warn_of_missing_repository(asking_git, top)
         resolving = [use for use in uses if use.mentions.resolves_links and use.step._project_outputs is not None]
-        warn_of_copied_links({use.step.name: _copied_files(use) for use in resolving}, self._projects[0])
+        warn_of_copied_links({use.step.name: _copied_files(use) for use in resolving}, top)
 
     def _use_of(self, step: "Step", arguments: Mapping[str, object]) -> _Use:
         values = step._known_values(arguments)

@@ -199,6 +199,7 @@ def test_an_old_copy_of_the_scratch_of_another_step_is_named(client, top):
         ("basename `realpath in/current`", "", True),
         ("basename `readlink -f in/current`", "inputs=['in/']", True),
         ("basename `realpath in/current`", "inputs=['in/current'], copy_inputs=False", False),
+        ("find in -type f", "inputs=['in/']", True),
         ("realpath in/a.txt", "", False),
         ("cat in/current", "", False),
     ],
@@ -306,3 +307,21 @@ def test_a_function_may_search_an_empty_folder(client, top, search):
     write(top, {"conf/a.ini": ""})
     completed(run(client, top))
     assert outputs(top) == {"f": b"1"}
+
+
+@pytest.mark.parametrize(
+    ("module_path", "prefix", "options", "is_told"),
+    [
+        ("lib", "", "", True),
+        ("in", "", "", False),
+        ("lib", "PYTHONPATH=lib ", "", False),
+        ("lib", "", "env={'PYTHONPATH': 'lib'}", False),
+    ],
+)
+def test_an_import_through_the_module_path_of_the_shell_is_told(
+    top, caplog, monkeypatch, module_path, prefix, options, is_told
+):
+    monkeypatch.setenv("PYTHONPATH", module_path)
+    write(top, {"lib/yaml.py": "", "a.py": "import yaml"})
+    packed(top, step("a", f"{prefix}python a.py", options))
+    assert ("imports lib/yaml through your PYTHONPATH" in caplog.text) is is_told
