@@ -9,7 +9,7 @@ from meshflow.cli.output import one_line
 from meshflow.errors import MeshflowError
 from meshflow.protocol.catalog import SCHEDULES, Entry, Recurring
 from meshflow.protocol.records import RunRecord
-from meshflow.session.runs.project_runs import folders_of, with_known_folders
+from meshflow.session.runs.project_runs import folders_of_schedule, with_known_folders
 from meshflow.sources.script import current_folder
 
 if TYPE_CHECKING:
@@ -21,7 +21,7 @@ def schedules_in(client: "Session", folders: Collection[str]) -> list[Entry[Recu
     return [
         entry
         for entry in SCHEDULES.read(client.ask(SCHEDULES.all()))
-        if any(each in folders for each in entry.value.folders or folders_of(None, entry.value.source))
+        if any(each in folders for each in folders_of_schedule(entry.value))
     ]
 
 

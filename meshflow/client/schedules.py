@@ -52,6 +52,7 @@ from meshflow.session.runs.folders import with_folders, with_loader_folders
 from meshflow.session.runs.gc import sweep
 from meshflow.session.runs.placement import check_placement, placed
 from meshflow.session.runs.project import with_project
+from meshflow.session.runs.project_runs import enclosing_folders, folders_of_schedule
 from meshflow.session.runs.saved_code import note_saved_files
 from meshflow.sources.script import current_folder
 from meshflow.views.references import Ambiguous, NotFound
@@ -416,6 +417,7 @@ class Schedules:
     def _find(self, reference: str, user: str | None = None) -> Entry[Recurring]:
         entries = [entry for entry in self._entries() if matches_user(entry.value.user, user)]
         found = [entry for entry in entries if entry.name == reference]
+        found = next(filter(None, (_added_in(folder, found) for folder in enclosing_folders())), found)
         found = found or [entry for entry in entries if reference and entry.id.startswith(reference)]
         if not found:
             whose = "" if user is None else f" of {user}"
@@ -424,6 +426,10 @@ class Schedules:
             listed = ", ".join(f"{entry.id} ({entry.name})" for entry in found)
             raise Ambiguous(f"{len(found)} schedules fit {reference!r}: {listed}; give more of the id")
         return found[0]
+
+
+def _added_in(folder: str, entries: Sequence[Entry[Recurring]]) -> list[Entry[Recurring]]:
+    return [entry for entry in entries if folder in folders_of_schedule(entry.value)]
 
 
 def _row_arguments(watch: FolderWatch, submission: "Submission") -> Sequence[str]:

@@ -29,7 +29,7 @@ from meshflow.tasks.module_path import missed_module, warn_of_missed_modules
 from meshflow.tasks.repository_use import uses_repository, warn_of_missing_repository
 from meshflow.tasks.value_selection import ValueUses, condensed, continued_outputs, value_uses
 from meshflow.volumes.implicit_inputs import MAX_FILES
-from meshflow.volumes.keys import ALL, RESERVED, is_outside, is_scratch, is_tree
+from meshflow.volumes.keys import ALL, RESERVED, covering, is_outside, is_scratch, is_tree
 from meshflow.volumes.patterns import Pattern, escape
 from meshflow.volumes.places import folder_of
 
@@ -275,10 +275,15 @@ class InputSelector:
             step._project_files = tuple(sorted(unwatched))
 
     def _watched(self, top: str, use: _Use, maybe_missed: list[str]) -> dict[str, list[str]]:
-        """The fields of `Wanted` that supply no files, but decide on the notes of a step."""
+        """The fields of `Wanted` that supply no files."""
+        own = self._own_names(top, use)
+        scratch_folders = [each for each in use.step._scratch if is_tree(each) and self._is_folder(f"{top}/{each}")]
         return {
             "doubtful": maybe_missed,
-            "own": self._own_names(top, use),
+            "own": own,
+            "scratch_folders": [
+                tree for tree in scratch_folders if _is_key(tree) and {*own}.isdisjoint(covering(tree))
+            ],
             "appended": sorted(use.appended),
             "discarded": sorted(self._scratch_counts - Counter({*use.step._scratch})),
         }

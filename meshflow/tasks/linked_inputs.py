@@ -13,7 +13,6 @@ from meshflow.volumes.keys import ALL, is_tree
 from meshflow.volumes.patterns import Pattern
 
 _MAX_MATCHES = 200
-_INDEX_SUFFIXES = (".fai", ".bai", ".crai", ".csi", ".tbi", ".idx", ".json")
 
 _log = logging.getLogger(__name__)
 
@@ -31,17 +30,9 @@ def warn_of_copied_links(copied: Mapping[str, Iterable[str]], project: str) -> N
 
 
 def _links(texts: Iterable[str], project: str) -> Iterator[str]:
-    """Those that lead to files with other names, or with an index that the link lacks."""
     for text in sorted({*texts} - {ALL}):
         parts = Pattern(f"{text}*" if is_tree(text) else text).literals
         for key in islice(glob.iglob("*".join(map(glob.escape, parts)), root_dir=project), _MAX_MATCHES):
             path = os.path.join(project, key)
-            if os.path.islink(path) and os.path.isfile(path) and _target_matters(path):
+            if os.path.islink(path) and os.path.isfile(path):
                 yield key
-
-
-def _target_matters(link: str) -> bool:
-    target = os.path.realpath(link)
-    if os.path.basename(target) != os.path.basename(link):
-        return True
-    return any(os.path.exists(target + each) and not os.path.exists(link + each) for each in _INDEX_SUFFIXES)

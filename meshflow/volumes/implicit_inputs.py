@@ -67,6 +67,8 @@ class Wanted(NamedTuple):
     """Patterns for the files whose old content it may use, in which a star matches slashes too."""
     discarded: tuple[str, ...] = ()
     """The `scratch` of the other steps."""
+    scratch_folders: tuple[str, ...] = ()
+    """The folders in its own `scratch` that the project has. It gets them empty."""
 
     @property
     def needs_volume(self) -> bool:
@@ -103,8 +105,8 @@ class ImplicitInputs:
         """The files that are only withheld because their pattern may mean files that the step makes."""
         self.listed_folders: list[str] = []
         """Those of which it gets all files."""
-        self.folders_without_files: list[str] = []
-        """Those of them that the project has, and that no file brings into the working folder."""
+        self.folders_without_files = [*wanted.scratch_folders]
+        """The folders of the project that it uses, and that no file brings into the working folder."""
         self._absent: set[str] = set()
         """The names that it asks for, and that the volume lacks."""
         self._searched: set[str] = set()
@@ -140,11 +142,6 @@ class ImplicitInputs:
     def folders_of_absent_files(self) -> set[str]:
         """The folders in which it would find nothing anyway."""
         return {tree for key in (*self._absent, *self._searched) for tree in trees_of(key)}
-
-    @property
-    def searched_in_vain(self) -> set[str]:
-        """The folders of the patterns that it asks for, and that match nothing."""
-        return {tree for key in self._searched for tree in trees_of(key)}
 
     def is_searched(self, tree: str) -> bool:
         """Whether its code is known to list this folder."""
@@ -267,10 +264,10 @@ class ImplicitInputs:
         self._storage.record(Kind.INPUTS, name, "\n".join(sorted(found)))
         if is_folder:
             self.listed_folders.append(name)
-            if not keys and {*self.own}.isdisjoint(covering(name)) and self._has_folder(name):
-                self.folders_without_files.append(name)
         elif not found:
             self._searched.add(pattern.top)
+        if not keys and pattern.top and {*self.own}.isdisjoint(covering(pattern.top)) and self._has_folder(pattern.top):
+            self.folders_without_files.append(pattern.top)
         self.withheld.update(filter(self.is_listed, keys))
         self.keys += [key for key in keys if key not in self.withheld]
 

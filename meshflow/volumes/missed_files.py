@@ -192,7 +192,6 @@ class MissedFiles:
         implicit = self._files.implicit
         reported = self._keys_of(interim.failed_lookups())
         certain = {*self._of_project(reported), *self._missed_by_listings()}
-        certain.difference_update(() if implicit is None else implicit.searched_in_vain)
         observed = self._observed.difference(() if implicit is None else implicit.folders_of_absent_files)
         keys = self._still_missing(certain | observed) | self._listed.intersection(self._empty_trees)
         wanted = {key for key in keys if not self._is_only_named(key)}

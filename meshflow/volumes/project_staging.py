@@ -57,9 +57,10 @@ class ProjectStaging(Staging):
         self, inputs: Sequence[str | FileRef], outputs: Sequence[str], folder: str, scripts: Collection[str] = ()
     ) -> None:
         super()._prepare(inputs, outputs, folder, scripts)
-        for tree in (self.start_tree, *(() if self._found is None else self._found.folders_without_files)):
+        empty_trees = [self.start_tree, *(() if self._found is None else self._found.folders_without_files)]
+        for tree in empty_trees:
             self._make_folders(tree)
-        staged = [*self._external_inputs, *self.supplied, self.start_tree]
+        staged = [*self._external_inputs, *self.supplied, *empty_trees]
         trees = partial_trees(staged, [*map(str, inputs), *outputs])
         code = [*scripts, self.start_tree, *(key for key in self._external_inputs if key.endswith(".py"))]
         files = AttemptFiles(self._inputs, self._declared_outputs, code, trees, self._found, self.supplied)

@@ -229,3 +229,16 @@ def test_edited_parameter_file_outdates_schedule_and_update_reads_it(run, script
     assert outdated(run) == []
     add(run, "update", id_)
     assert kept(mesh)[0].arguments["count"] == 4
+
+
+def test_a_name_means_the_schedule_of_the_current_project(run, script, tmp_path, monkeypatch):
+    first = add(run)
+    (tmp_path / "paper").mkdir()
+    (tmp_path / "paper/flow.py").write_text(FLOW)
+    monkeypatch.chdir(tmp_path / "paper")
+    second = add(run)
+    removed = run("schedule", "remove", "flow")
+    assert (removed.stdout, removed.stderr) == (f"{second}\n", "")
+    paused = run("schedule", "pause", "flow")
+    assert paused.stdout == f"{first}\n"
+    assert f"belongs to the project {script.parent}" in paused.stderr

@@ -325,3 +325,21 @@ def test_an_import_through_the_module_path_of_the_shell_is_told(
     write(top, {"lib/yaml.py": "", "a.py": "import yaml"})
     packed(top, step("a", f"{prefix}python a.py", options))
     assert ("imports lib/yaml through your PYTHONPATH" in caplog.text) is is_told
+
+
+@pytest.mark.parametrize("scratch", ["'*.x'", "'work/'"])
+@pytest.mark.parametrize(
+    "command", ["cat in/$s.txt > work/$s.x; mv work/$s.x out/$s", "cat in/$s.txt > out/$s 2> work/$s.x"]
+)
+def test_a_row_may_write_into_a_folder_of_the_project(client, top, command, scratch):
+    write(top, {"work/.gitkeep": ""})
+    options = f"inputs=['in/$s.txt'], outputs=['out/$s'], scratch=[{scratch}]"
+    completed(run(client, top, f"ShellTask('s', '{command}', {options}).map(find_files('in/$s.txt'))"))
+    assert outputs(top) == {"a": b"a\n"}
+    assert [path.name for path in (top / "work").iterdir()] == [".gitkeep"]
+
+
+def test_a_step_may_create_its_scratch_folder_although_the_project_has_it(client, top):
+    (top / "work").mkdir()
+    completed(run(client, top, step("s", "mkdir work && echo 1", "scratch=['work/']")))
+    assert outputs(top) == {"s": b"1\n"}

@@ -283,10 +283,18 @@ def resume(reference: str, yes: bool) -> None:
 
 
 def _confirmed_id(client: "Client", reference: str, verb: str, *, yes: bool) -> str:
+    from meshflow.session.runs.project_runs import enclosing_folders, folders_of_schedule
+
     found = client.schedules._find(reference, selected_user())
-    if not yes and is_terminal() and is_other_user(found.value.user):
+    may_ask = not yes and is_terminal()
+    folders = folders_of_schedule(found.value)
+    if may_ask and is_other_user(found.value.user):
         hint(one_line(f"the schedule {found.id[:8]} ({found.name}) belongs to {found.value.user}"))
         click.confirm(f"{verb} anyway?", abort=True, err=True)
+    elif reference == found.name and folders and {*folders}.isdisjoint(enclosing_folders()):
+        hint(one_line(f"note: the schedule {found.id[:8]} ({found.name}) belongs to the project {folders[0]}"))
+        if may_ask:
+            click.confirm(f"{verb} anyway?", abort=True, err=True)
     return found.id
 
 

@@ -166,7 +166,7 @@ WORDINGS = {
     ),
     Topic.SHELL_VARIABLE: Wording(
         "tasks have read variables that only the submitter's shell has: ",
-        "pass them as arguments, read them at the top of the script, or set them for the nodes",
+        "pass them as arguments or in env=, read them at the top of the script, or set them for the nodes",
     ),
     Topic.SHELL_SETTING: Wording(
         "tasks have run with other settings than the submitter's shell: ",

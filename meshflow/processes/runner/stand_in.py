@@ -18,6 +18,8 @@ from meshflow.system.folder_identity import own_view
 _PREFIX = "meshflow-project-"
 _LOOP = "loop"
 _PARENT = "meshflow-parent"
+_MAX_NAMED = 200
+"""In a project with more names, the run does not say which of them a program has used."""
 
 _stat = posix.stat
 """That of `os` is observed."""
@@ -67,13 +69,15 @@ class StandIn:
             with suppress(FileExistsError):
                 os.symlink(self._loop, f"{folder}/{name}")
                 known.add(name)
+                if len(known) <= _MAX_NAMED:
+                    _reset_times(f"{folder}/{name}")
         os.utime(folder, ns=(before.st_atime_ns, before.st_mtime_ns))
 
     def use(self) -> str | None:
-        """None: nobody has used the project's files, or has left others. Otherwise the name of a file that was left,
-        or an empty text."""
+        """None: nobody has used the project's files, or has left others. Otherwise the name of one of them, or an
+        empty text."""
         if self.has_lookups():
-            return ""
+            return min(self._followed_names(), default="")
         try:
             for folder, known in self._folders.items():
                 status = _stat(folder)
@@ -84,6 +88,14 @@ class StandIn:
         except OSError:  # The task has removed it.
             return ""
         return None
+
+    def _followed_names(self) -> list[str]:
+        followed = []
+        for name in self.names if len(self.names) <= _MAX_NAMED else ():
+            with suppress(OSError):
+                if _stat(f"{self.path}/{name}", follow_symlinks=False).st_atime_ns:
+                    followed.append(name)
+        return followed
 
     def _changed_entry(self, folder: str, known: set[str]) -> str:
         """A scratch file that is gone again does not count. A link that was replaced or removed does."""
@@ -108,6 +120,8 @@ class StandIn:
     def forget_lookups(self) -> None:
         """Between two tasks, MeshFlow itself looks at the names."""
         if self.has_lookups():
+            for name in self._followed_names():
+                _reset_times(f"{self.path}/{name}")
             _reset_times(self._loop)
 
     def remove(self) -> None:

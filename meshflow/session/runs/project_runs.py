@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from meshflow.errors import PeerError
 from meshflow.ids import matches_user
 from meshflow.protocol import wire
+from meshflow.protocol.catalog import Recurring
 from meshflow.protocol.graph import WorkflowSpec
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import GetBlob, ListRuns
@@ -48,6 +49,11 @@ def folders_of(spec: WorkflowSpec | None, source: str) -> tuple[str, ...]:
     elif spec is not None and spec.submitted is not None:
         folders.insert(0, spec.submitted.loaded_in)
     return tuple(dict.fromkeys(escape_surrogates(each) for each in folders if each))
+
+
+def folders_of_schedule(schedule: Recurring) -> tuple[str, ...]:
+    """The same for a schedule, also of an earlier version."""
+    return schedule.folders or folders_of(None, schedule.source)
 
 
 def with_known_folders(client: "Session", records: Sequence[RunRecord]) -> list[RunRecord]:
