@@ -78,3 +78,9 @@ def test_the_stand_ins_of_killed_processes_are_removed(stand_in):
     StandIn("project", [], []).remove()
     assert not os.path.exists(orphan)
     assert os.path.isdir(stand_in.path)
+
+
+def test_it_names_what_a_program_has_used_in_this_task(stand_in):
+    assert use_by("cat data/x.csv", stand_in) == "data"
+    stand_in.forget_lookups()
+    assert use_by("test -e gain.txt", stand_in) == "gain.txt"
