@@ -20,7 +20,7 @@ from meshflow.dependencies import python_mentions
 from meshflow.dependencies.makefiles import add_makefiles
 from meshflow.dependencies.mentions import EVERYTHING, CommandMentions, Mentions
 from meshflow.dependencies.named_files import WORD, read_large_text
-from meshflow.dependencies.scripts import _MAGIC, SUFFIXES, ScriptReader
+from meshflow.dependencies.scripts import _MAGIC, SUFFIXES, UNKNOWN, ScriptReader
 from meshflow.tasks import settings_files
 from meshflow.tasks.computed_names import ComputedNames
 from meshflow.tasks.environment_selection import EnvironmentSelector
@@ -29,7 +29,7 @@ from meshflow.tasks.module_path import missed_module, warn_of_missed_modules
 from meshflow.tasks.repository_use import uses_repository, warn_of_missing_repository
 from meshflow.tasks.value_selection import ValueUses, condensed, continued_outputs, value_uses
 from meshflow.volumes.implicit_inputs import MAX_FILES
-from meshflow.volumes.keys import ALL, RESERVED, covering, is_outside, is_scratch, is_tree
+from meshflow.volumes.keys import ALL, RESERVED, covering, fits_scratch, is_outside, is_scratch, is_tree, trees_of
 from meshflow.volumes.patterns import Pattern, escape
 from meshflow.volumes.places import folder_of
 
@@ -277,15 +277,21 @@ class InputSelector:
     def _watched(self, top: str, use: _Use, maybe_missed: list[str]) -> dict[str, list[str]]:
         """The fields of `Wanted` that supply no files."""
         own = self._own_names(top, use)
-        scratch_folders = [each for each in use.step._scratch if is_tree(each) and self._is_folder(f"{top}/{each}")]
+        history = use.mentions.history
+        written = {*history.replaced, *history.appended, *history.updated}
+        trees = {tree for path in written for tree in trees_of(path.partition(UNKNOWN)[0])[-1:]}
+        trees.update(filter(is_tree, use.step._scratch))
+        trees = {tree for tree in trees - {tree for text in use.outputs for tree in trees_of(text)} if _is_key(tree)}
+        folders = [tree for tree in trees if {*own}.isdisjoint(covering(tree)) and self._is_folder(f"{top}/{tree}")]
+        of_others = self._scratch_counts - Counter({*use.step._scratch})
         return {
             "doubtful": maybe_missed,
             "own": own,
-            "scratch_folders": [
-                tree for tree in scratch_folders if _is_key(tree) and {*own}.isdisjoint(covering(tree))
-            ],
+            "written_folders": sorted(folders),
             "appended": sorted(use.appended),
-            "discarded": sorted(self._scratch_counts - Counter({*use.step._scratch})),
+            "discarded": sorted(
+                text for text in of_others if not any(fits_scratch(key, text) for key in history.replaced)
+            ),
         }
 
     def _own_names(self, top: str, use: _Use) -> list[str]:

@@ -67,8 +67,8 @@ class Wanted(NamedTuple):
     """Patterns for the files whose old content it may use, in which a star matches slashes too."""
     discarded: tuple[str, ...] = ()
     """The `scratch` of the other steps."""
-    scratch_folders: tuple[str, ...] = ()
-    """The folders in its own `scratch` that the project has. It gets them empty."""
+    written_folders: tuple[str, ...] = ()
+    """The folders of the project into which it writes undeclared files, or that are its `scratch`."""
 
     @property
     def needs_volume(self) -> bool:
@@ -105,7 +105,7 @@ class ImplicitInputs:
         """The files that are only withheld because their pattern may mean files that the step makes."""
         self.listed_folders: list[str] = []
         """Those of which it gets all files."""
-        self.folders_without_files = [*wanted.scratch_folders]
+        self.folders_without_files = [*wanted.written_folders]
         """The folders of the project that it uses, and that no file brings into the working folder."""
         self._absent: set[str] = set()
         """The names that it asks for, and that the volume lacks."""

@@ -343,3 +343,9 @@ def test_a_step_may_create_its_scratch_folder_although_the_project_has_it(client
     (top / "work").mkdir()
     completed(run(client, top, step("s", "mkdir work && echo 1", "scratch=['work/']")))
     assert outputs(top) == {"s": b"1\n"}
+
+
+def test_a_script_that_writes_its_log_into_the_project_runs_once(client, top):
+    write(top, {"logs/old.log": "", "a.sh": "set -e; echo done > logs/count_$1.log; echo $1"})
+    assert notes(run(client, top, step("s", "sh a.sh x", "scratch=['*.log']"))) == "[]"
+    assert outputs(top) == {"s": b"x\n"}
