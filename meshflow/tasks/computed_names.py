@@ -33,6 +33,7 @@ _MAX_FOUND = 20
 _MAX_FOLDERS = 200
 _SAMPLED_FILES = 5
 _MAX_COMPARED = 200
+_MAX_COMPARED_FOLDERS = 2000
 _MAX_PROGRAM_BYTES = 32 * 1024 * 1024
 _UNKNOWN = "*"
 
@@ -112,6 +113,8 @@ class ComputedNames:
     def _search_program(self, word: str) -> list[str]:
         """Fortran stores texts without separators, so the names cannot be extracted."""
         path = os.path.join(self._top, word) if "/" in word else shutil.which(word)
+        if word.startswith("../") and not os.path.exists(f"{self._top}/{word}"):  # It starts in a subfolder.
+            path = os.path.join(self._top, word.rpartition("../")[2])
         if path is None or not os.path.isfile(path) or os.path.getsize(path) > _MAX_PROGRAM_BYTES:
             return []
         with suppress(OSError), open(path, "rb") as file:
@@ -177,7 +180,9 @@ class ComputedNames:
             listing = self._undeclared_in(folder)
             keys = [folder + name for name in islice(filterfalse(_is_about_project, listing.files), _MAX_COMPARED)]
             found += sorted(nlargest(_SAMPLED_FILES, keys, key=self._changed_ns))
-            worklist += [folder + name for name in listing.folders[:_SAMPLED_FOLDERS]]
+            trees = [folder + name for name in listing.folders[:_MAX_COMPARED_FOLDERS]]
+            is_few = len(trees) <= _SAMPLED_FOLDERS
+            worklist += trees if is_few else sorted(nlargest(_SAMPLED_FOLDERS, trees, key=self._changed_ns))
         return found
 
     def _changed_ns(self, key: str) -> int:

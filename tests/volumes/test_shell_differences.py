@@ -239,6 +239,13 @@ def test_a_new_file_that_a_compiled_program_names_is_told(client, top):
     write(top, {"input.nml": "", "notes.txt": ""})
     assert "has: sim (input.nml);" in notes(run(client, top))
 
+    write(top, {f"runs/{number}/grid": "" for number in range(10, 50)})
+    line = step("row", "cd runs/49 && ../../sim", "inputs=['runs/49/grid']")
+    (top / "input.nml").unlink()
+    assert notes(run(client, top, line)) == "[]"
+    write(top, {"runs/49/input.nml": ""})
+    assert "has: row (runs/49/input.nml);" in notes(run(client, top))
+
 
 @pytest.mark.skipif(not shutil.which("R"), reason="needs R")
 def test_r_restores_its_workspace(client, top):
