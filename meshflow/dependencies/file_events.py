@@ -28,6 +28,7 @@ from meshflow.protocol.dependencies import INCIDENTAL, MEASURED, POSSIBLE, Depen
 from meshflow.sources import importer
 from meshflow.system import lookup_watch
 
+_WITH_JOINED_PATHS = (".py", ".R", ".r", ".jl")
 _OWN_MODULES = ("meshflow.volumes.", "meshflow.system.reaper")
 _EXISTS = frozenset(("exists", "lexists", "isfile", "isdir", "is_file", "is_dir"))
 _STAT_FUNCTIONS = frozenset(("getsize", "getmtime", "getctime"))
@@ -328,6 +329,11 @@ def record_command(recording: Recording, words: Sequence[str], folder: str, envi
 def _record_command(recording: Recording, words: Sequence[str], folder: str, environment: Any) -> None:
     absolute = os.path.normpath(folder) if folder[:1] == "/" and "/.." not in folder else absolute_path(folder)
     referenced = commands.parse_command(words, absolute, environment)
+    if WORKING_FOLDER not in absolute and any(path.endswith(_WITH_JOINED_PATHS) for path in referenced.code):
+        from meshflow.dependencies.joined_paths import add_joined_paths  # A step has got such files as inputs.
+
+        for script in [path for path in referenced.code if path.endswith(_WITH_JOINED_PATHS) and dependency_name(path)]:
+            add_joined_paths(referenced, script, absolute)
     recording.add_command(referenced, absolute)
     recording.add_versions(referenced, environment)
     if recording.is_traced and referenced.code:

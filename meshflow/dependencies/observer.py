@@ -367,6 +367,11 @@ class Observer:
         for path in (*self._code.paths, *paths_in(self._values)):
             if (path[:1] == "/" or not self._is_staged) and states.kind_of(states.status_of(path)) == dependencies.FILE:
                 file_events.record_path(recording, path)
+        if "duckdb" in sys.modules and not self._is_staged:
+            from meshflow.dependencies import queries  # Few tasks need it.
+
+            for pattern in (*queries.patterns_in(self._functions, has_code=True), *queries.patterns_in(self._values)):
+                queries.record_matches(recording, pattern)
 
     @property
     def recording(self) -> Recording:

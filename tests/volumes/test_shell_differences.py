@@ -356,3 +356,42 @@ def test_a_script_that_writes_its_log_into_the_project_runs_once(client, top):
     write(top, {"logs/old.log": "", "a.sh": "set -e; echo done > logs/count_$1.log; echo $1"})
     assert notes(run(client, top, step("s", "sh a.sh x", "scratch=['*.log']"))) == "[]"
     assert outputs(top) == {"s": b"x\n"}
+
+
+@pytest.mark.parametrize(
+    "path", ["ROOT / 'in' / 'a.txt'", "next((ROOT / 'in').glob('*.txt'))", "ROOT / 'in' / f'{sys.argv[1]}.txt'"]
+)
+@pytest.mark.parametrize(("start", "script"), [(".", "scripts/a.py"), ("in", "../scripts/a.py")])
+def test_a_cached_command_follows_the_paths_that_its_script_joins(client, top, monkeypatch, path, start, script):
+    monkeypatch.chdir(top / start)
+    head = "import sys\nfrom pathlib import Path\nROOT = Path(__file__).resolve().parent.parent\n"
+    write(top, {"scripts/a.py": f"{head}(ROOT / 'out' / 'o').write_text(({path}).read_text())", "out/o": ""})
+    completed(run(client, top, f"ShellTask('s', '$python {script} a', cache=True)()"))
+    assert not ran(completed(run(client, top)))
+    write(top, {"in/a.txt": "edited\n"})
+    completed(run(client, top))
+    assert outputs(top) == {"o": b"edited\n"}
+    (top / "out/o").unlink()
+    completed(run(client, top))
+    assert outputs(top) == {"o": b"edited\n"}
+
+
+@pytest.mark.parametrize(
+    "source", ["'in/a.csv'", "read_csv(['in/b.csv', 'in/a.csv'])", "'in/*.csv'", "'in/{name}.csv'"]
+)
+def test_a_cached_task_follows_the_files_in_its_query(client, top, monkeypatch, source):
+    pytest.importorskip("duckdb")
+    monkeypatch.chdir(top)
+    write(top, {"in/a.csv": "x\n1\n", "in/b.csv": "x\n0\n"})
+    lines = (
+        "@task(cache=True)",
+        "def total(name):",
+        "    import duckdb",
+        f"    Path('total').write_text(str(duckdb.sql(f\"select sum(x) from {source}\").fetchall()[0][0]))",
+        "total('a')",
+    )
+    completed(run(client, top, *lines))
+    assert not ran(completed(run(client, top)))
+    write(top, {"in/a.csv": "x\n1\n100\n"})
+    completed(run(client, top))
+    assert (top / "total").read_text() == "101"
