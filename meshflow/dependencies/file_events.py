@@ -7,6 +7,7 @@ import glob
 import importlib
 import importlib.util
 import os
+import re
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
@@ -21,7 +22,7 @@ from meshflow.dependencies import commands, frames, modules, states
 from meshflow.dependencies.deferred_paths import PathsByFolder, possibly_existing
 from meshflow.dependencies.named_files import NamedFiles
 from meshflow.dependencies.paths import WORKING_FOLDER, CodeVersion, absolute_path, dependency_name, possible_paths
-from meshflow.dependencies.recording import REFERENCED, Recording
+from meshflow.dependencies.recording import REFERENCED, Recording, ScriptUse
 from meshflow.dependencies.tracing import is_launcher, variables_of
 from meshflow.protocol import dependencies
 from meshflow.protocol.dependencies import INCIDENTAL, MEASURED, POSSIBLE, Dependency, Kind
@@ -29,6 +30,9 @@ from meshflow.sources import importer
 from meshflow.system import lookup_watch
 
 _WITH_JOINED_PATHS = (".py", ".R", ".r", ".jl")
+_SETTINGS = (".yaml", ".yml", ".json", ".toml", ".ini", ".cfg", ".conf", ".env", ".Renviron")
+_CALL = re.compile(r"\w\(")
+"""The sign of code in a command, as after `python -c`."""
 _OWN_MODULES = ("meshflow.volumes.", "meshflow.system.reaper")
 _EXISTS = frozenset(("exists", "lexists", "isfile", "isdir", "is_file", "is_dir"))
 _STAT_FUNCTIONS = frozenset(("getsize", "getmtime", "getctime"))
@@ -329,11 +333,8 @@ def record_command(recording: Recording, words: Sequence[str], folder: str, envi
 def _record_command(recording: Recording, words: Sequence[str], folder: str, environment: Any) -> None:
     absolute = os.path.normpath(folder) if folder[:1] == "/" and "/.." not in folder else absolute_path(folder)
     referenced = commands.parse_command(words, absolute, environment)
-    if WORKING_FOLDER not in absolute and any(path.endswith(_WITH_JOINED_PATHS) for path in referenced.code):
-        from meshflow.dependencies.joined_paths import add_joined_paths  # A step has got such files as inputs.
-
-        for script in [path for path in referenced.code if path.endswith(_WITH_JOINED_PATHS) and dependency_name(path)]:
-            add_joined_paths(referenced, script, absolute)
+    if WORKING_FOLDER not in absolute:  # A step has got the files of its scripts as inputs.
+        _record_scripts(recording, referenced, words, absolute)
     recording.add_command(referenced, absolute)
     recording.add_versions(referenced, environment)
     if recording.is_traced and referenced.code:
@@ -352,6 +353,18 @@ def _record_command(recording: Recording, words: Sequence[str], folder: str, env
             recording.conditions.append((is_used, current[0]))
     if referenced.imports_anything and not recording.has_known_modules:
         recording.events.extend(modules.snapshot_modules(CodeVersion.active()))
+
+
+def _record_scripts(recording: Recording, referenced: NamedFiles, words: Sequence[str], folder: str) -> None:
+    scripts = tuple([path for path in referenced.code if dependency_name(path).startswith("/")])
+    for script in [path for path in scripts if path.endswith(_WITH_JOINED_PATHS)]:
+        from meshflow.dependencies.joined_paths import add_joined_paths  # Few commands need it.
+
+        add_joined_paths(referenced, script, folder)
+    inline_code = tuple([word for word in words if _CALL.search(word)])
+    if scripts or inline_code:
+        settings = tuple([path for path in referenced.paths if path.endswith(_SETTINGS)])
+        recording.script_uses[ScriptUse(folder, scripts, inline_code, settings)] = None
 
 
 def _has_relative_paths(referenced: NamedFiles, words: Sequence[str], environment: Any) -> bool:

@@ -10,24 +10,25 @@ from meshflow.dependencies.mentions import Mentions
 from meshflow.dependencies.named_files import NamedFiles, read_text
 from meshflow.dependencies.scripts import UNKNOWN
 
-_LEVELS = 2
+LEVELS = 2
 """How many folders above its own the paths of a script may start."""
 
 
 class _Paths(NamedTuple):
     read: list[str]
     patterns: list[str]
+    listed: list[str]
     written: list[str]
 
 
 def add_joined_paths(found: NamedFiles, script: str, folder: str) -> None:
     """Add those of a script that starts in this folder. They may also start at the script's own path."""
     parents = PurePath(script).parents
-    top = folder if script.startswith(f"{folder}/") else str(parents[min(_LEVELS, len(parents) - 1)])
+    top = folder if script.startswith(f"{folder}/") else str(parents[min(LEVELS, len(parents) - 1)])
     paths = _paths_in(read_text(script), os.path.relpath(script, top))
     located = NamedFiles({**found.folders, top: None}, paths=found.paths, patterns=found.patterns)
     located.note(found.paths, [path for path in paths.read if located.files(path)])
-    located.note(found.paths, paths.written)
+    located.note(found.paths, [*paths.listed, *paths.written])
     located.note(found.outputs, paths.written)
     for pattern in paths.patterns:
         located.note_pattern(pattern)
@@ -41,10 +42,12 @@ def _paths_in(text: str, key: str) -> _Paths:
         mentions = Mentions()
         mentions.add_text(text)
     history = mentions.history
-    changed = {path.replace(UNKNOWN, "*") for path in (*history.replaced, *history.appended, *history.updated)}
+    changed = {path.replace(UNKNOWN, "*") for path in (*history.replaced, *history.appended)}
+    searches = {text.removesuffix("*") for text in mentions.patterns if text.endswith(("/", "/*"))}
     patterns = {text for text in mentions.patterns | mentions.guesses if "/" in text.partition("*")[0]}
     return _Paths(
         read=sorted(name for name in mentions.names - changed if "/" in name),
         patterns=sorted(text for text in patterns - changed if "." in text.rpartition("/")[2]),
+        listed=sorted(tree for tree in searches if "*" not in tree),
         written=sorted(path for path in history.replaced if "/" in path and path in mentions.names),
     )

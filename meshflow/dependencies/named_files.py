@@ -49,7 +49,7 @@ def _text_of(path: str, _identity: object) -> str:
     return _read(path)
 
 
-def _names_in(folder: str) -> list[str]:
+def names_in(folder: str) -> list[str]:
     """The sorted names in a folder. Each instance of a map may name a file in the same large one."""
     if folder in states.stand_ins:  # It would count as a use of the project.
         return []
@@ -148,7 +148,7 @@ class NamedFiles:
         followed = [*islice(filter(dependency_name, self.paths), _MAX_FOLLOWED)]
         if not followed:
             return
-        names = cache(_names_in)
+        names = cache(names_in)
         for path in followed:
             folder, start = os.path.dirname(path), f"{os.path.basename(path)}."
             for name in islice(names(folder), bisect(names(folder), start), None):

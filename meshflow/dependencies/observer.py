@@ -287,6 +287,10 @@ class Observer:
         recording.events += self.versions.of([*names, *packages_in(kept)] if kept else names)
         for code, packages, path in recording.programs:
             recording.events += self.versions.of_command(code, packages, path, os.fsdecode(self._path) or os.defpath)
+        if kept and recording.script_uses:
+            from meshflow.dependencies import possible_inputs  # Only cached scripts need it.
+
+            recording.events += possible_inputs.versions_of(recording, self._run)
 
     def _code_packages(self) -> dict[str, str | None]:
         known = {} if self._code is _NO_CODE else self._code.packages

@@ -16,6 +16,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import islice, takewhile
+from typing import NamedTuple
 
 from meshflow.dependencies import commands, states
 from meshflow.dependencies.deferred_paths import DeferredPaths
@@ -50,6 +51,16 @@ _is_plain_path = re.compile(r"(?![-\d.]+$)[\w.][\w./+-]*").fullmatch
 """No option, number or expression."""
 
 
+class ScriptUse(NamedTuple):
+    """The user's code in a command that has no working folder of its own (`possible_inputs.py`)."""
+
+    folder: str
+    scripts: tuple[str, ...]
+    inline_code: tuple[str, ...]
+    settings: tuple[str, ...]
+    """The configuration files that the command or its scripts name."""
+
+
 class Recording:
     """What one attempt has done so far. Paths are absolute."""
 
@@ -64,6 +75,7 @@ class Recording:
         """The code, the packages and the PATH of each command."""
         self.scripts: dict[str, Dependency] = {}
         """The submitted scripts, by the paths on this host for which they stand."""
+        self.script_uses: dict[ScriptUse, None] = {}
         self.has_known_modules = False
         """Whether its programs are known to import only the modules that they name."""
         self.named_paths: list[str] = []

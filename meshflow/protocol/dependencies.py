@@ -35,6 +35,8 @@ PROGRAM = "program in "
 """The `detail` of a program is this, and the folders in which it was looked for."""
 SETTING = "setting"
 """The `detail` of the time zone or the locale of a command, which count as versions."""
+POSSIBLE_INPUTS = "files "
+"""The `detail` of a folder whose files count as a version is this, and their suffix if not all of them count."""
 
 DIGITS = 24
 

@@ -70,6 +70,8 @@ class UsedScripts:
                     self.scripts.warn_of_version(places[path], "this host")
             for command in self._commands:  # The copy has links to the data beside the scripts.
                 observer.record_command(arguments_of(command), NOWHERE if self._step.has_files else str(cwd), self._env)
+            for key in () if self._step.has_files else sorted(self.relative):
+                observer.record_command([f"{self.scripts.project}/{key}"], self.scripts.project, self._env)
             with self._temporary_copy() as copy:
                 with observer.paused():
                     launch = self._redirected(copy, {places[path] for path in outdated})

@@ -1,0 +1,125 @@
+"""A cached command without declared files repeats after a change of what its script reads, or the run says so."""
+
+import shutil
+import subprocess
+import sys
+
+import pytest
+
+import meshflow
+from tests.volumes.pipelines import ran
+from tests.volumes.test_implicit_inputs import notes, outputs, run
+from tests.volumes.test_project_scripts import completed, packed, write
+
+pytestmark = pytest.mark.system
+
+HEAD = "import glob, json, os, sys\nfrom pathlib import Path\nROOT = Path(__file__).resolve().parent.parent\n"
+MAY_READ = "which their scripts may read"
+
+
+@pytest.fixture(scope="module")
+def client():
+    with meshflow.local(2) as client:
+        yield client
+
+
+@pytest.fixture
+def top(tmp_path, monkeypatch):
+    write(tmp_path / "study", {"in/a.txt": "a\n", "out/o": "", "other/a.txt": "", "settings.json": '{"raw": "in"}'})
+    monkeypatch.chdir(tmp_path / "study")
+    return tmp_path / "study"
+
+
+def cached(command):
+    return f"ShellTask('s', {command!r}, cache=True)()"
+
+
+def script_that_writes(expression):
+    return {"scripts/a.py": f"{HEAD}(ROOT / 'out' / 'o').write_text(str({expression}))"}
+
+
+@pytest.mark.parametrize(
+    "listing", ["(ROOT / 'in').iterdir()", "os.listdir('in')", "(ROOT / 'in').glob('*')", "Path('in').rglob('*.txt')"]
+)
+def test_a_new_file_in_a_listed_folder_repeats_the_command(client, top, listing):
+    write(top, script_that_writes(f"len(list({listing}))"))
+    completed(run(client, top, cached("$python scripts/a.py")))
+    assert not ran(run(client, top))
+    write(top, {"in/b.txt": ""})
+    completed(run(client, top))
+    assert outputs(top) == {"o": b"2"}
+
+
+def test_a_file_that_the_script_reads_and_rewrites_counts(client, top):
+    text = f"{HEAD}path = ROOT / 'in' / 'a.txt'\nold = path.read_text()\npath.write_text(old.upper())"
+    write(top, {"scripts/a.py": text})
+    completed(run(client, top, cached("$python scripts/a.py")))
+    write(top, {"in/a.txt": "edited\n"})
+    completed(run(client, top))
+    assert (top / "in/a.txt").read_text() == "EDITED\n"
+
+
+def test_a_script_that_runs_from_its_temporary_copy_follows_the_data_beside_it(client, top, monkeypatch):
+    monkeypatch.chdir(top / "other")
+    write(top, script_that_writes("(ROOT / 'in' / 'a.txt').read_text()"))
+    completed(run(client, top, cached("$python scripts/a.py")))
+    assert not ran(run(client, top))
+    write(top, {"in/a.txt": "edited\n"})
+    completed(run(client, top))
+    assert outputs(top) == {"o": b"edited\n"}
+
+
+UNKNOWN_PATHS = {
+    "settings": ("a.py", "print(Path(json.load(open('settings.json'))['raw'], 'a.txt').read_text())"),
+    "function": ("a.py", "def load(folder): return open(f'{folder}/a.txt').read()\nprint(load('in'))"),
+    "walk": (
+        "a.py",
+        "print([Path(a, each).read_text() for a, _, b in os.walk('.') for each in b if a[-2:] == 'i' 'n'])",
+    ),
+    "perl": ("a.pl", 'my $folder = "in"; open(my $file, "<", "$folder/a.txt"); print <$file>;'),
+    "R": ("a.R", 'folder <- "in"\nfor (name in list.files(folder)) cat(readLines(file.path(folder, name)))'),
+}
+
+
+@pytest.mark.parametrize("case", UNKNOWN_PATHS)
+def test_a_change_behind_a_computed_path_is_named_and_remake_gives_the_result_of_the_shell(client, top, case):
+    name, text = UNKNOWN_PATHS[case]
+    program = {"a.py": sys.executable, "a.pl": "perl", "a.R": "Rscript"}[name]
+    if shutil.which(program) is None:
+        pytest.skip(f"{program} is not installed")
+    write(top, {f"scripts/{name}": HEAD + text if name == "a.py" else text})
+    completed(run(client, top, cached(f"{program} scripts/{name} > out/o")))
+    assert notes(run(client, top)) == "[]"
+    write(top, {"in/a.txt": "edited\n"})
+    assert f"other files in {top}/in ({MAY_READ}" in notes(run(client, top))
+    completed(client.submit_packed(packed(top), remake=True))
+    assert outputs(top) == {"o": subprocess.check_output([program, f"scripts/{name}"])}
+    assert notes(run(client, top)) == "[]"
+
+
+def test_a_computed_name_in_the_start_folder_is_named(client, top):
+    write(top, {"day1.dat": "1", **script_that_writes("[Path(f'day{n}.dat').read_text() for n in [1]]")})
+    completed(run(client, top, cached("$python scripts/a.py")))
+    write(top, {"day1.dat": "2"})
+    assert f"other .dat files in {top} ({MAY_READ}" in notes(run(client, top))
+
+
+def test_the_input_folder_counts_beside_an_output_folder(client, top):
+    text = "def at(*parts): return Path('data', *parts)\nat('fit', 'o').write_text(at('raw', 'x').read_text())"
+    write(top, {"scripts/a.py": HEAD + text, "data/raw/x": "1", "data/fit/o": ""})
+    completed(run(client, top, cached("$python scripts/a.py")))
+    write(top, {"data/fit/of_another_task": "", "data/raw/x": "2"})
+    said = notes(run(client, top))
+    assert f"{top}/data/raw (" in said
+    assert "data/fit" not in said
+
+
+def test_other_rows_and_other_folders_give_no_note(client, top):
+    text = "Path('out', Path(sys.argv[1]).name).write_text(open(sys.argv[1]).read())"
+    write(top, {"scripts/a.py": HEAD + text, "in/b.txt": "b\n"})
+    line = "ShellTask('s', '$python scripts/a.py in/$s.txt', cache=True).map([{'s': 'a'}, {'s': 'b'}])"
+    completed(run(client, top, line))
+    write(top, {"in/b.txt": "edited\n", "other/a.txt": "edited\n", "notes.txt": ""})
+    for _ in range(2):
+        assert notes(run(client, top)) == "[]"
+    assert (top / "out/b.txt").read_text() == "edited\n"
