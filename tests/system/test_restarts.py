@@ -10,7 +10,6 @@ import pytest
 
 from meshflow.protocol.outcomes import Topic
 from meshflow.protocol.records import State
-from tests.patience import PATIENCE_S
 from tests.restarts.programs import FOOTER, HEADER, LEAVES, Behaviour, Ledger, in_plain_python, open_tasks, program
 from tests.skips import LONG, needs_program
 from tests.store.mongod import run_command, running_mongod
@@ -71,8 +70,7 @@ def test_generated_programs_have_the_effects_of_plain_python(tmp_path, store_set
     expected = [in_plain_python(source, tmp_path / "plain") for source in sources]
     ledgers = [Ledger(tmp_path / f"effects{seed}") for seed in seeds]
     interrupted = [set() for _ in seeds]
-    # On a busy machine, a takeover can outlast the default time for the clean-up of a cancelled call.
-    with host(tmp_path, MESHFLOW_NODE__CLEANUP_S=str(PATIENCE_S / 2), **store_settings) as mesh:
+    with host(tmp_path, **store_settings) as mesh:
         for name in ("store", "owner"):
             mesh.start(name, QUEUES[name])
             mesh.await_ready(name)

@@ -7,6 +7,8 @@ from meshflow.protocol.outcomes import PLAIN, Outcome
 from meshflow.protocol.task_calls import END_CALLS, AwaitCleanups, EndCalls
 
 MAX_CLEANUP_S = 600.0
+_MAX_TAKEOVER_S = 60.0
+"""How long a caller may wait to learn whether it must clean up. Its owner may just have died."""
 
 
 def end_request(kill_outcome: Outcome | None) -> dict[str, object]:
@@ -28,7 +30,8 @@ class CallerGrace:
         """Of the unanswered signals, by their numbers."""
         self._is_granted = False
         self._has_progressed = False
-        self._until = math.inf
+        self._first_extension = math.inf
+        self._is_revoked = False
 
     @property
     def may_have_missed_signal(self) -> bool:
@@ -51,11 +54,16 @@ class CallerGrace:
 
     def revoke(self) -> None:
         """The attempt is killed a second time."""
-        self._until = -math.inf
+        self._is_revoked = True
 
     def extend(self, now: float) -> bool:
         """Whether the process gets another period of grace, after one has passed."""
         is_cleaning_up = self._is_granted and (bool(self._actions) or self._has_progressed)
         self._has_progressed = False
-        self._until = min(self._until, now + MAX_CLEANUP_S)
-        return is_cleaning_up and now < self._until
+        self._first_extension = min(self._first_extension, now)
+        extended_s = now - self._first_extension
+        if self._is_revoked:
+            return False
+        if is_cleaning_up:
+            return extended_s < MAX_CLEANUP_S
+        return END_CALLS in self._actions.values() and extended_s < _MAX_TAKEOVER_S
