@@ -20,7 +20,7 @@ from typing import Any
 
 from meshflow.dependencies import commands, frames, modules, states
 from meshflow.dependencies.deferred_paths import PathsByFolder, possibly_existing
-from meshflow.dependencies.named_files import NamedFiles
+from meshflow.dependencies.named_files import SCRIPTS, SETTINGS, NamedFiles
 from meshflow.dependencies.paths import WORKING_FOLDER, CodeVersion, absolute_path, dependency_name, possible_paths
 from meshflow.dependencies.recording import REFERENCED, Recording, ScriptUse
 from meshflow.dependencies.tracing import is_launcher, variables_of
@@ -30,9 +30,8 @@ from meshflow.sources import importer
 from meshflow.system import lookup_watch
 
 _WITH_JOINED_PATHS = (".py", ".R", ".r", ".jl")
-_SETTINGS = (".yaml", ".yml", ".json", ".toml", ".ini", ".cfg", ".conf", ".env", ".Renviron")
-_CALL = re.compile(r"\w\(")
-"""The sign of code in a command, as after `python -c`."""
+_CODE = re.compile(r"\w\(|\$\{?[A-Za-z(]")
+"""The signs of code in a command: a call, as after `python -c`, or a variable of the shell."""
 _OWN_MODULES = ("meshflow.volumes.", "meshflow.system.reaper")
 _EXISTS = frozenset(("exists", "lexists", "isfile", "isdir", "is_file", "is_dir"))
 _STAT_FUNCTIONS = frozenset(("getsize", "getmtime", "getctime"))
@@ -361,10 +360,11 @@ def _record_scripts(recording: Recording, referenced: NamedFiles, words: Sequenc
         from meshflow.dependencies.joined_paths import add_joined_paths  # Few commands need it.
 
         add_joined_paths(referenced, script, folder)
-    inline_code = tuple([word for word in words if _CALL.search(word)])
+    inline_code = tuple([word for word in words if _CODE.search(word)])
     if scripts or inline_code:
-        settings = tuple([path for path in referenced.paths if path.endswith(_SETTINGS)])
-        recording.script_uses[ScriptUse(folder, scripts, inline_code, settings)] = None
+        settings = tuple([path for path in referenced.paths if path.endswith(SETTINGS)])
+        arguments = [word for word in " ".join(words[1:]).split() if word[0] != "-" and not word.endswith(SCRIPTS)]
+        recording.script_uses[ScriptUse(folder, scripts, inline_code, settings, tuple(arguments))] = None
 
 
 def _has_relative_paths(referenced: NamedFiles, words: Sequence[str], environment: Any) -> bool:

@@ -26,6 +26,12 @@ def paths_in(values: Iterable[object], *, has_code: bool = False) -> list[str]:
     ]
 
 
+def texts_in(values: Iterable[object], *, has_code: bool = False) -> list[str]:
+    """As `paths_in`, with all texts."""
+    texts = (each for each in _reachable(values, has_code) if type(each) is str or issubclass(type(each), PurePath))
+    return [*dict.fromkeys(map(str, texts))]
+
+
 def packages_in(values: Iterable[object]) -> list[str]:
     """The installed packages to which these values, and the user's functions among them, refer."""
     names = set[object]()

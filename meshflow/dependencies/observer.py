@@ -284,13 +284,18 @@ class Observer:
         known = self._code_packages()
         names = [name for name, run in known.items() if kept or run != self._run]
         known |= dict.fromkeys(names, self._run)
-        recording.events += self.versions.of([*names, *packages_in(kept)] if kept else names)
+        names += packages_in(kept) if kept else ()
+        recording.events += self.versions.of(names)
         for code, packages, path in recording.programs:
             recording.events += self.versions.of_command(code, packages, path, os.fsdecode(self._path) or os.defpath)
+        if kept and not self._is_staged and "duckdb" in names:
+            from meshflow.dependencies import queries  # Few tasks need it.
+
+            recording.script_uses[queries.use_of(self._functions, self._values, recording)] = None
         if kept and recording.script_uses:
             from meshflow.dependencies import possible_inputs  # Only cached scripts need it.
 
-            recording.events += possible_inputs.versions_of(recording, self._run)
+            recording.events += possible_inputs.dependencies_of(recording, self._run)
 
     def _code_packages(self) -> dict[str, str | None]:
         known = {} if self._code is _NO_CODE else self._code.packages

@@ -1,131 +1,126 @@
-"""The folders from which the scripts of a cached command may read, although no known path leads into them.
+"""The folders that the scripts of a cached task may use, although no known path leads into them.
 
 A computed path still begins with a name that the script or its settings spell out. Such a word may also mean something
 else, so the files count as a version of the result (`versions.py`): a change gives a note, and repeats nothing.
 
-Invariant: a folder that has changed during the attempt holds outputs, and only its unchanged parts are recorded.
+Invariant: files that have changed during the attempt are taken for its outputs. Only their existence is a dependency,
+because a concurrent task may have written them.
 """
 
 import os
 import re
 import time
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, field
 from functools import lru_cache
 from itertools import islice
 from pathlib import PurePath
 
 from meshflow.dependencies import states
 from meshflow.dependencies.joined_paths import LEVELS
-from meshflow.dependencies.named_files import SCRIPTS, WORD, NamedFiles, names_in, read_text
+from meshflow.dependencies.named_files import SCRIPTS, names_in
+from meshflow.dependencies.path_words import words_of
 from meshflow.dependencies.paths import dependency_name
 from meshflow.dependencies.recording import Recording, ScriptUse
 from meshflow.hashes import blake2b
-from meshflow.protocol.dependencies import DIGITS, POSSIBLE_INPUTS, Dependency, Kind
+from meshflow.protocol.dependencies import DIGITS, FILE, FOLDER, POSSIBLE_INPUTS, Dependency, Kind
 
 _ALL = ""
-"""In place of a suffix: all files below the folder."""
+"""In place of the ending of names: all files below the folder."""
 
 _MAX_ENTRIES = 20_000
-_MAX_WORDS = 5000
+_MAX_NAMED_FILES = 100
 _MAX_DEPTH = 3
+_FEW_NAMES = 200
+"""In a larger folder, a row looks only at the names with one of its arguments."""
 _SHARED_S = 2.0
 _HASHED_BYTES = 16 * 1024 * 1024
 """After so much, files are known by their size and time."""
 _ENVIRONMENT_MARKS = ("pyvenv.cfg", "conda-meta")
-
-_QUOTED = re.compile(r""""([^"\n]+)"|'([^'\n]+)'""")
-_JOIN = re.compile(r"""(["'][\w/ -]+)["']\)?\s*[/,]\s*f?["']""")
-"""The gap between the first two parts of a path, as in `"data" / "x.csv"`."""
-_SUFFIX = re.compile(r"\.\]?([A-Za-z]\w*)\$?$")
-"""The end of a name, also in a regular expression."""
-_LISTING = re.compile(r"""\b(?:walk|listdir|scandir|iterdir|rglob|list[.](?:files|dirs)|readdir)\(|["']\*\*?/""")
-_START_FOLDER = re.compile(r"""["']\./?["']|\b(?:cwd|getcwd|getwd|pwd|Path|listdir|files|dirs)\(\)|["']\*\*?/""")
-
-
-@dataclass(slots=True)
-class _Words:
-    """What the texts of a command say about the paths that it may compute."""
-
-    names: set[str] = field(default_factory=set)
-    suffixes: set[str] = field(default_factory=set)
-    absolute: set[str] = field(default_factory=set)
-
-    def add(self, texts: Iterable[str], known: NamedFiles) -> None:
-        """A text that names an existing file is a dependency already."""
-        for text in islice(dict.fromkeys(texts), _MAX_WORDS):
-            if known.files(text):
-                continue
-            self.names.update(text.split("/"))
-            if suffix := _SUFFIX.search(text):
-                self.suffixes.add(f".{suffix[1]}")
-            if text.startswith(("/", "~/")) and text.strip("/").count("/"):
-                self.absolute.update(known.resolve(text))
+_NO_RESULT = re.compile(r"[/.](?:logs?|tmp|err)(?:/|$)")
 
 
 class _Search:
-    """Finds the possible inputs of one command that has ended."""
+    """For one command that has ended."""
 
     def __init__(self, use: ScriptUse, recording: Recording, run: str) -> None:
         self._use = use
         self._recording = recording
-        self._states = _shared_states(run, use.scripts, time.monotonic() // _SHARED_S)
+        self._states = _shared_states(run, use.scripts or use.inline_code, time.monotonic() // _SHARED_S)
         self._starts = _start_folders(use)
-        self._code = [*map(read_text, use.scripts), *use.inline_code]
-        self._words = _Words()
-        known = NamedFiles(dict.fromkeys(self._starts))
-        for text in self._code:
-            self._words.add(_strings_in(text), known)
-        for path in use.settings:
-            self._words.add(WORD.findall(read_text(path)), known)
+        self._words = words_of(use, self._starts)
 
-    def versions(self) -> Iterator[Dependency]:
-        searches_start = any(_LISTING.search(text) and _START_FOLDER.search(text) for text in self._code)
+    def dependencies(self) -> Iterator[Dependency]:
         for folder in self._starts:
-            yield from self._parts_of(folder, is_searched=searches_start and folder == self._use.folder)
+            yield from self._parts_of(folder, is_searched=self._words.searches_start and folder == self._use.folder)
         for folder in filter(_is_data_folder, sorted(self._words.absolute)):
-            yield from self._unchanged(folder, _ALL) or self._parts_of(folder)
+            yield from self._whole(folder, 0)
+        unknown = (path for path in sorted(self._words.files) if not self._recording.is_watched(path))
+        for path in islice(filter(_is_data_file, unknown), _MAX_NAMED_FILES):
+            yield from self._files(*os.path.split(path))
 
     def _parts_of(self, folder: str, depth: int = 0, *, is_searched: bool = False) -> Iterator[Dependency]:
         for suffix in sorted(self._words.suffixes):
-            yield from self._unchanged(folder, suffix)
+            yield from self._files(folder, suffix)
         for name in names_in(folder) if depth < _MAX_DEPTH else ():
-            path = f"{folder}/{name}"
-            if (is_searched or name in self._words.names) and _is_data_folder(path):
-                yield from self._unchanged(path, _ALL) or self._parts_of(path, depth + 1)
+            if (is_searched or name in self._words.names) and _is_data_folder(f"{folder}/{name}"):
+                yield from self._whole(f"{folder}/{name}", depth + 1)
 
-    def _unchanged(self, folder: str, suffix: str) -> list[Dependency]:
-        if (folder, suffix) not in self._states:
-            files = _files_in(folder, suffix)
-            is_input = (files or suffix == _ALL) and all(map(self._recording.is_older, files))
-            self._states[folder, suffix] = _digest_of(files) if is_input else ""
-        state = self._states[folder, suffix]
-        return [Dependency(Kind.PACKAGE, folder, state, POSSIBLE_INPUTS + suffix)] if state else []
+    def _whole(self, folder: str, depth: int) -> Iterator[Dependency]:
+        yield from self._files(folder, _ALL)
+        if not self._state(folder, _ALL):
+            yield from self._parts_of(folder, depth)
+
+    def _files(self, folder: str, ending: str) -> Iterator[Dependency]:
+        if state := self._state(folder, ending):
+            yield Dependency(Kind.PACKAGE, folder, state, POSSIBLE_INPUTS + ending)
+            return
+        for path in islice(self._possible_outputs(folder, ending), _MAX_ENTRIES):
+            is_result = _is_data_file(path) and not _NO_RESULT.search(path[len(os.path.dirname(folder)) :])
+            if is_result and not self._recording.is_older(path):
+                yield Dependency(Kind.EXISTS, path, FILE)
+
+    def _state(self, folder: str, ending: str) -> str:
+        """Empty: there are no such files, or the attempt may have written some."""
+        if (folder, ending) not in self._states:
+            files = _files_in(folder, ending)
+            is_input = files and all(map(self._recording.is_older, files))
+            self._states[folder, ending] = _digest_of(files) if is_input else ""
+        return self._states[folder, ending]
+
+    def _possible_outputs(self, folder: str, ending: str) -> Iterator[str]:
+        names = [name for name in names_in(folder) if name.endswith(ending) and not name.startswith(".")]
+        if len(names) > _FEW_NAMES:
+            stems = {os.path.basename(word).partition(".")[0] for word in self._use.arguments} - {""}
+            names = [name for name in names if any(stem in name for stem in stems)] or names
+        for name in names:
+            yield f"{folder}/{name}"
+            if ending == _ALL and _is_data_folder(f"{folder}/{name}"):
+                yield from (each.path for each in states.walk(f"{folder}/{name}"))
 
 
 @lru_cache(maxsize=16)
-def _shared_states(_run: str, _scripts: tuple[str, ...], _period: float) -> dict[tuple[str, str], str]:
-    """Rows and calls that end together share each look at a folder. The state of a changed folder is empty."""
+def _shared_states(_run: str, _code: tuple[str, ...], _period: float) -> dict[tuple[str, str], str]:
+    """Rows and calls that end together share each look at a folder."""
     return {}
 
 
-def versions_of(recording: Recording, run: str) -> list[Dependency]:
-    """Those for an attempt whose commands have ended."""
-    return [each for use in recording.script_uses for each in _Search(use, recording, run).versions()]
+def dependencies_of(recording: Recording, run: str) -> list[Dependency]:
+    """The versions and outputs for an attempt whose commands have ended."""
+    return [each for use in recording.script_uses for each in _Search(use, recording, run).dependencies()]
 
 
 def state_of(folder: str, detail: str) -> str:
-    """The present state of a version that `versions_of` has recorded; empty: this host lacks the folder."""
-    if states.status_of(folder) is None:
+    """The present state of a version that `dependencies_of` has recorded; empty: this host cannot tell."""
+    if states.status_of(os.path.dirname(folder)) is None:
         return ""
     return _digest_of(_files_in(folder, detail.removeprefix(POSSIBLE_INPUTS)))
 
 
 def change_of(old: Dependency) -> str:
     """For people."""
-    suffix = old.detail.removeprefix(POSSIBLE_INPUTS)
-    files = f"{suffix} files" if suffix else "files"
-    return f"other {files} in {old.name} (which their scripts may read: to be sure, use inputs= or trace=True)"
+    ending = old.detail.removeprefix(POSSIBLE_INPUTS)
+    names = f"*{ending}" if ending.startswith(".") else ending
+    return f"an earlier state of {old.name}/{names} (a possible input)"
 
 
 def _start_folders(use: ScriptUse) -> list[str]:
@@ -135,31 +130,32 @@ def _start_folders(use: ScriptUse) -> list[str]:
         parents = [*map(str, islice(PurePath(script).parents, LEVELS + 1))]
         is_inside = script.startswith(f"{use.folder}/")
         folders += [each for each in parents if each.startswith(f"{use.folder}/")] if is_inside else parents[:LEVELS]
-    return [*filter(dependency_name, dict.fromkeys(folders))] or [use.folder]
-
-
-def _strings_in(code: str) -> list[str]:
-    join_count = 1
-    while join_count:
-        code, join_count = _JOIN.subn(r"\1/", code)
-    return [double or single for double, single in _QUOTED.findall(code)]
+    return [*filter(dependency_name, dict.fromkeys(folders))]
 
 
 def _is_data_folder(path: str) -> bool:
-    name = os.path.basename(path)
-    if name.startswith((".", "__")) or not dependency_name(path) or not states.access(f"{path}/", os.F_OK):
+    if os.path.basename(path).startswith((".", "__")) or not dependency_name(path).startswith("/"):
         return False
-    return not any(states.status_of(f"{path}/{mark}") for mark in _ENVIRONMENT_MARKS)
+    is_folder = states.kind_of(states.status_of(path)) == FOLDER
+    return is_folder and not any(states.status_of(f"{path}/{mark}") for mark in _ENVIRONMENT_MARKS)
 
 
-def _files_in(folder: str, suffix: str) -> list[str]:
+def _is_data_file(path: str) -> bool:
+    found = states.status_of(path) if _has_data_name(path) and dependency_name(path).startswith("/") else None
+    return states.kind_of(found) == FILE
+
+
+def _has_data_name(path: str) -> bool:
     """Scripts are left out, because the ones that a command uses are dependencies."""
-    if suffix == _ALL:
-        entries = states.walk(folder)
+    return not path.endswith(SCRIPTS) and not os.path.basename(path).startswith(".")
+
+
+def _files_in(folder: str, ending: str) -> list[str]:
+    if ending == _ALL:
+        paths = (each.path for each in states.walk(folder) if not each.is_dir())
     else:
-        entries = (each for each in states.entries_of(folder) if each.name.endswith(suffix))
-    data = (each for each in islice(entries, _MAX_ENTRIES) if not each.name.endswith(SCRIPTS))
-    return [each.path for each in data if not each.name.startswith(".") and not each.is_dir()]
+        paths = (f"{folder}/{name}" for name in names_in(folder) if name.endswith(ending))
+    return [*filter(_has_data_name, islice(paths, _MAX_ENTRIES))]
 
 
 def _digest_of(files: Iterable[str]) -> str:

@@ -7,12 +7,14 @@ from collections.abc import Iterable
 from itertools import islice
 
 from meshflow.dependencies import file_events
-from meshflow.dependencies.literals import _reachable
+from meshflow.dependencies.literals import texts_in
+from meshflow.dependencies.named_files import SETTINGS
 from meshflow.dependencies.paths import absolute_path
-from meshflow.dependencies.recording import Recording
+from meshflow.dependencies.recording import Recording, ScriptUse
 from meshflow.protocol.dependencies import Dependency, Kind
 
 _MAX_MATCHES = 1000
+_MAX_ARGUMENTS = 100
 _MAX_QUERY_LENGTH = 100_000
 _SOURCES = re.compile(
     r"(?i)(?:\b(?:from|join|attach)\s+|\b(?:read_\w+|\w+_scan)\(\s*\[?\s*)((?:'[^'\n]*'\s*,\s*)*'[^'\n]*'?)"
@@ -23,10 +25,25 @@ _is_path = re.compile(r"(?!\w+://)(?:.*/.*|.+[.][A-Za-z]\w*)").fullmatch
 
 def patterns_in(values: Iterable[object], *, has_code: bool = False) -> list[str]:
     """Patterns for `glob`. A path that ends with its text is continued by a value, as in an f-string."""
-    texts = (each for each in _reachable(values, has_code) if type(each) is str and "'" in each)
+    texts = (text for text in texts_in(values, has_code=has_code) if "'" in text)
     sources = (source for text in texts for source in _SOURCES.findall(text[:_MAX_QUERY_LENGTH]))
     quoted = (found for source in sources for found in _QUOTED.findall(source))
     return [*dict.fromkeys(path if end else f"{path}*" for path, end in quoted if _is_path(path))]
+
+
+def use_of(functions: Iterable[object], values: Iterable[object], recording: Recording) -> ScriptUse:
+    """All texts from which a task that has ended may have built its queries."""
+    constants = tuple([text[:_MAX_QUERY_LENGTH] for text in texts_in(functions, has_code=True)])
+    arguments = tuple([text[:_MAX_QUERY_LENGTH] for text in islice(texts_in(values), _MAX_ARGUMENTS)])
+    read = dict.fromkeys(each.name for each in recording.events if each.kind is Kind.READ and each.name[0] == "/")
+    return ScriptUse(
+        os.getcwd(),
+        scripts=tuple([path for path in read if path.endswith(".sql")]),
+        inline_code=(*constants, *arguments),
+        settings=tuple([path for path in read if path.endswith(SETTINGS)]),
+        arguments=arguments,
+        values=(*constants, *arguments),
+    )
 
 
 def record_matches(recording: Recording, pattern: str) -> None:

@@ -52,13 +52,17 @@ _is_plain_path = re.compile(r"(?![-\d.]+$)[\w.][\w./+-]*").fullmatch
 
 
 class ScriptUse(NamedTuple):
-    """The user's code in a command that has no working folder of its own (`possible_inputs.py`)."""
+    """The user's code in a command or query that has no working folder of its own (`possible_inputs.py`)."""
 
     folder: str
     scripts: tuple[str, ...]
     inline_code: tuple[str, ...]
     settings: tuple[str, ...]
     """The configuration files that the command or its scripts name."""
+    arguments: tuple[str, ...]
+    """The words that may tell its row from others."""
+    values: tuple[str, ...] = ()
+    """Further texts that may be parts of paths."""
 
 
 class Recording:
@@ -273,6 +277,10 @@ class Recording:
         self._mark_if_recent(dependency_name(path), path)
         if self.new_links and (targets := self._link_targets(path)) and dependency_name(targets[-1]):
             self._watch_target(path, targets[-1])
+
+    def is_watched(self, path: str) -> bool:
+        """Whether the record will have this file."""
+        return path in self._initial_states or path in self._read
 
     def _watch_target(self, path: str, target: str) -> None:
         for table in (self._outputs, self._absolute):

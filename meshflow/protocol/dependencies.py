@@ -36,7 +36,7 @@ PROGRAM = "program in "
 SETTING = "setting"
 """The `detail` of the time zone or the locale of a command, which count as versions."""
 POSSIBLE_INPUTS = "files "
-"""The `detail` of a folder whose files count as a version is this, and their suffix if not all of them count."""
+"""The `detail` of a folder whose files count as a version is this, and the end of their names if not all count."""
 
 DIGITS = 24
 

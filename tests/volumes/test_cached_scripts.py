@@ -14,7 +14,7 @@ from tests.volumes.test_project_scripts import completed, packed, write
 pytestmark = pytest.mark.system
 
 HEAD = "import glob, json, os, sys\nfrom pathlib import Path\nROOT = Path(__file__).resolve().parent.parent\n"
-MAY_READ = "which their scripts may read"
+MAY_READ = "(a possible input)"
 
 
 @pytest.fixture(scope="module")
@@ -91,7 +91,7 @@ def test_a_change_behind_a_computed_path_is_named_and_remake_gives_the_result_of
     completed(run(client, top, cached(f"{program} scripts/{name} > out/o")))
     assert notes(run(client, top)) == "[]"
     write(top, {"in/a.txt": "edited\n"})
-    assert f"other files in {top}/in ({MAY_READ}" in notes(run(client, top))
+    assert f"{top}/in/ {MAY_READ}" in notes(run(client, top))
     completed(client.submit_packed(packed(top), remake=True))
     assert outputs(top) == {"o": subprocess.check_output([program, f"scripts/{name}"])}
     assert notes(run(client, top)) == "[]"
@@ -101,7 +101,7 @@ def test_a_computed_name_in_the_start_folder_is_named(client, top):
     write(top, {"day1.dat": "1", **script_that_writes("[Path(f'day{n}.dat').read_text() for n in [1]]")})
     completed(run(client, top, cached("$python scripts/a.py")))
     write(top, {"day1.dat": "2"})
-    assert f"other .dat files in {top} ({MAY_READ}" in notes(run(client, top))
+    assert f"{top}/*.dat {MAY_READ}" in notes(run(client, top))
 
 
 def test_the_input_folder_counts_beside_an_output_folder(client, top):
@@ -110,7 +110,7 @@ def test_the_input_folder_counts_beside_an_output_folder(client, top):
     completed(run(client, top, cached("$python scripts/a.py")))
     write(top, {"data/fit/of_another_task": "", "data/raw/x": "2"})
     said = notes(run(client, top))
-    assert f"{top}/data/raw (" in said
+    assert f"{top}/data/raw/ (" in said
     assert "data/fit" not in said
 
 
@@ -123,3 +123,60 @@ def test_other_rows_and_other_folders_give_no_note(client, top):
     for _ in range(2):
         assert notes(run(client, top)) == "[]"
     assert (top / "out/b.txt").read_text() == "edited\n"
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        'ROOT="$(cd "$(dirname "$0")/.." && pwd)"\nfor f in "$ROOT"/in/*.txt; do cat "$f"; done',
+        'DATA="${DATA_DIR:-in}"\ncat "${DATA}"/*.txt',
+        "ROOT=$(pwd)\nDATA=$ROOT/in\ncat $DATA/*.txt",
+    ],
+)
+def test_a_folder_in_a_shell_variable_is_followed_or_named(client, top, text):
+    write(top, {"scripts/a.sh": text})
+    completed(run(client, top, cached("bash scripts/a.sh > out/o")))
+    write(top, {"in/a.txt": "edited\n"})
+    assert MAY_READ in notes(run(client, top)) or outputs(top) == {"o": b"edited\n"}
+
+
+@pytest.mark.parametrize("other_count", [0, 300])
+def test_a_removed_output_with_a_computed_name_is_made_again_but_a_log_is_not(client, top, other_count):
+    text = "for folder in ('out', 'logs'): Path(folder, f'fit-{sys.argv[1]}.txt').write_text('made')"
+    write(top, {"scripts/a.py": HEAD + text, "logs/old": "", **{f"out/{n}": "" for n in range(other_count)}})
+    completed(run(client, top, cached("$python scripts/a.py s1")))
+    (top / "logs/fit-s1.txt").unlink()
+    assert not ran(run(client, top))
+    (top / "out/fit-s1.txt").unlink()
+    completed(run(client, top))
+    assert (top / "out/fit-s1.txt").read_text() == "made"
+
+
+def test_a_shared_module_of_paths_names_only_the_folders_that_the_script_uses(client, top):
+    paths = f"{HEAD}RAW = ROOT / 'in'\nFIGURES = ROOT / 'other'"
+    write(top, {"scripts/paths.py": paths, "scripts/a.py": "from paths import RAW\nprint(*RAW.iterdir())"})
+    completed(run(client, top, cached("$python scripts/a.py > out/o")))
+    write(top, {"other/a.txt": "of a later task"})
+    assert notes(run(client, top)) == "[]"
+    (top / "in").rename(top / "moved")
+    assert f"{top}/in/ {MAY_READ}" in notes(run(client, top))
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        "read_csv('in/*.csv').sum('x')",
+        "execute('select sum(x) from read_csv(?)', ['in/*.csv'])",
+        "sql('select sum(x) from \"in/a.csv\"')",
+        "sql(Path('q.sql').read_text())",
+        "sql(f\"select sum(x) from '{Path(name)}/*.csv'\")",
+    ],
+)
+def test_the_files_of_a_computed_query_are_named(client, top, query):
+    pytest.importorskip("duckdb")
+    write(top, {"in/a.csv": "x\n1\n", "q.sql": "select sum(x) from 'in/*.csv'"})
+    lines = ("@task(cache=True)", "def total(name):", "    import duckdb", f"    return duckdb.{query}.fetchall()")
+    completed(run(client, top, *lines, "total('in')"))
+    assert notes(run(client, top)) == "[]"
+    write(top, {"in/a.csv": "x\n1\n100\n"})
+    assert MAY_READ in notes(run(client, top))
