@@ -20,7 +20,7 @@ from typing import Any
 
 from meshflow.dependencies import commands, frames, modules, states
 from meshflow.dependencies.deferred_paths import PathsByFolder, possibly_existing
-from meshflow.dependencies.named_files import SCRIPTS, SETTINGS, NamedFiles
+from meshflow.dependencies.named_files import SCRIPTS, WORD, NamedFiles
 from meshflow.dependencies.paths import WORKING_FOLDER, CodeVersion, absolute_path, dependency_name, possible_paths
 from meshflow.dependencies.recording import REFERENCED, Recording, ScriptUse
 from meshflow.dependencies.tracing import is_launcher, variables_of
@@ -28,6 +28,7 @@ from meshflow.protocol import dependencies
 from meshflow.protocol.dependencies import INCIDENTAL, MEASURED, POSSIBLE, Dependency, Kind
 from meshflow.sources import importer
 from meshflow.system import lookup_watch
+from meshflow.system.shell_syntax import HOLE, ShellText
 
 _WITH_JOINED_PATHS = (".py", ".R", ".r", ".jl")
 _CODE = re.compile(r"\w\(|\$\{?[A-Za-z(]")
@@ -360,11 +361,18 @@ def _record_scripts(recording: Recording, referenced: NamedFiles, words: Sequenc
         from meshflow.dependencies.joined_paths import add_joined_paths  # Few commands need it.
 
         add_joined_paths(referenced, script, folder)
-    inline_code = tuple([word for word in words if _CODE.search(word)])
-    if scripts or inline_code:
-        settings = tuple([path for path in referenced.paths if path.endswith(SETTINGS)])
-        arguments = [word for word in " ".join(words[1:]).split() if word[0] != "-" and not word.endswith(SCRIPTS)]
-        recording.script_uses[ScriptUse(folder, scripts, inline_code, settings, tuple(arguments))] = None
+    texts = [text for word in words[1:] for text in _as_written(word)]
+    inline_code = tuple([text for text in texts if _CODE.search(text)])
+    if scripts or inline_code or any(os.path.basename(path) == "make" for path in referenced.programs):
+        arguments = [word for word in WORD.findall(" ".join(texts)) if word[0] != "-" and not word.endswith(SCRIPTS)]
+        recording.script_uses[ScriptUse(folder, scripts, inline_code, tuple(arguments))] = None
+
+
+def _as_written(word: str) -> list[str]:
+    """The text of a `ShellTask` gets its values through variables, whose names would mean nothing."""
+    if not isinstance(word, ShellText):
+        return [word]
+    return [word.source.replace(HOLE, " "), *chain.from_iterable(word.values)]
 
 
 def _has_relative_paths(referenced: NamedFiles, words: Sequence[str], environment: Any) -> bool:

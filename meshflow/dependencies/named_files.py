@@ -20,7 +20,6 @@ SCRIPTS = (
     *(".sh", ".bash", ".py", ".R", ".r", ".jl", ".m", ".pl", ".pm"),
     *(".rb", ".js", ".awk", ".mk", ".ipynb", ".gp", ".tcl"),
 )
-SETTINGS = (".yaml", ".yml", ".json", ".toml", ".ini", ".cfg", ".conf", ".env", ".Renviron")
 
 WORD = re.compile(r"""[^\s"'`;&|()<>=,:{}\\]+""")
 """A word in a text of unknown syntax."""

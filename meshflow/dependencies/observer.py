@@ -291,7 +291,7 @@ class Observer:
         if kept and not self._is_staged and "duckdb" in names:
             from meshflow.dependencies import queries  # Few tasks need it.
 
-            recording.script_uses[queries.use_of(self._functions, self._values, recording)] = None
+            recording.script_uses[queries.use_of(self._functions, self._values)] = None
         if kept and recording.script_uses:
             from meshflow.dependencies import possible_inputs  # Only cached scripts need it.
 

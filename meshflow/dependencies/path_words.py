@@ -18,12 +18,17 @@ _JOIN = re.compile(r"""(["'][\w/ -]+)["']\)?\s*[/,]\s*f?["']""")
 """The gap between two parts of a path, as in `"data" / "x.csv"`."""
 _SUFFIX = re.compile(r"\.\]?([A-Za-z]\w*)\$?$")
 """The end of a name, also in a regular expression."""
+_PREFIX = re.compile(r"(?<![^/^])([^\W_][\w-]*?)(?:[*?[{%$]|(?<=[_-])$)")
 _SETTING = re.compile(r"""\s*"?(\w+)"? *[=:][^;]*""")
 _CONSTANT = re.compile(r"([A-Z][A-Z\d_]*) *(?:=|<-)[^;]*")
+_LETTER = re.compile(r"[^\W\d]")
 _IDENTIFIER = re.compile(r"\w+")
 _COMMENT = re.compile(r"^[ \t]*#.*", re.MULTILINE)
 _LISTING = re.compile(r"""\b(?:walk|listdir|scandir|iterdir|rglob|list[.](?:files|dirs)|readdir)\(|["']\*\*?/""")
-_START_FOLDER = re.compile(r"""["']\./?["']|\b(?:cwd|getcwd|getwd|pwd|Path|listdir|files|dirs)\(\)|["']\*\*?/""")
+_START_FOLDER = re.compile(
+    r"""["']\./?["']|\b(?:cwd|getcwd|getwd|pwd|Path|listdir|files|dirs)\(\)|files\(pattern|["']\*\*?/"""
+)
+_SEARCH_IN_SHELL = re.compile(r"""\bfind +\./? |\s(?:\./)?\*\*?/""")
 
 
 @dataclass(slots=True)
@@ -32,6 +37,10 @@ class PathWords:
 
     names: set[str] = field(default_factory=set)
     """The parts of all texts that are no existing files."""
+    prefixes: set[str] = field(default_factory=set)
+    """The fixed starts of computed names, as in `sub-*`."""
+    in_sheets: set[str] = field(default_factory=set)
+    """The parts of the cells in tables. As with prefixes, a row may use only its own."""
     suffixes: set[str] = field(default_factory=set)
     files: set[str] = field(default_factory=set)
     absolute: set[str] = field(default_factory=set)
@@ -46,20 +55,21 @@ class PathWords:
                 self.files.update(files)
                 continue
             self.names.update(text.split("/"))
+            self.prefixes.update(_PREFIX.findall(text))
             if suffix := _SUFFIX.search(text):
                 self.suffixes.add(f".{suffix[1]}")
             if text.startswith(("/", "~/")) and text.strip("/").count("/"):
                 self.absolute.update(known.resolve(text))
 
 
-def words_of(use: ScriptUse, starts: Sequence[str]) -> PathWords:
+def words_of(use: ScriptUse, settings: Sequence[str], sheets: Sequence[str], starts: Sequence[str]) -> PathWords:
     """Relative paths may begin at any of these folders."""
     found = PathWords()
     known = NamedFiles(dict.fromkeys(starts))
-    files = {path: _COMMENT.sub("", read_text(path)) for path in (*use.scripts, *use.settings)}
+    files = {path: _COMMENT.sub("", read_text(path)) for path in (*use.scripts, *settings)}
     counts = Counter(_IDENTIFIER.findall(" ".join([*files.values(), *use.inline_code])))
     for path, whole in files.items():
-        text = _without_unused(whole, _SETTING if path in use.settings else _CONSTANT, counts)
+        text = _without_unused(whole, _SETTING if path in settings else _CONSTANT, counts)
         found.add(_strings_in(text), known)
         if not path.endswith(_WITH_QUOTED_PATHS):
             found.add(_shell_words_in(text), known)
@@ -67,9 +77,14 @@ def words_of(use: ScriptUse, starts: Sequence[str]) -> PathWords:
         found.add(_strings_in(text), known)
         found.add([word for word in _shell_words_in(text) if "/" in word and not known.files(word)], known)
     found.add(use.values, known)
+    found.in_sheets = {part for path in sheets for word in WORD.findall(read_text(path)) for part in word.split("/")}
     code = [*map(files.__getitem__, use.scripts), *use.inline_code]
-    found.searches_start = any(_LISTING.search(text) and _START_FOLDER.search(text) for text in code)
+    found.searches_start = any(map(_searches_start, code))
     return found
+
+
+def _searches_start(code: str) -> bool:
+    return bool(_SEARCH_IN_SHELL.search(code) or (_LISTING.search(code) and _START_FOLDER.search(code)))
 
 
 def _without_unused(text: str, definition: re.Pattern[str], counts: Counter[str]) -> str:
@@ -90,4 +105,5 @@ def _strings_in(code: str) -> list[str]:
 
 
 def _shell_words_in(text: str) -> list[str]:
-    return [word.removeprefix("-") for word in WORD.findall(text)]  # As in `${DATA:-data}`.
+    words = filter(_LETTER.search, WORD.findall(text))
+    return [word.removeprefix("-") for word in words]  # As in `${DATA:-data}`.

@@ -3,8 +3,8 @@
 A computed path still begins with a name that the script or its settings spell out. Such a word may also mean something
 else, so the files count as a version of the result (`versions.py`): a change gives a note, and repeats nothing.
 
-Invariant: files that have changed during the attempt are taken for its outputs. Only their existence is a dependency,
-because a concurrent task may have written them.
+Invariant: files that have changed during the attempt are taken for its outputs. Of those that seem to belong to a
+concurrent row, only the existence is a dependency.
 """
 
 import os
@@ -22,10 +22,12 @@ from meshflow.dependencies.path_words import words_of
 from meshflow.dependencies.paths import dependency_name
 from meshflow.dependencies.recording import Recording, ScriptUse
 from meshflow.hashes import blake2b
-from meshflow.protocol.dependencies import DIGITS, FILE, FOLDER, POSSIBLE_INPUTS, Dependency, Kind
+from meshflow.protocol.dependencies import DIGITS, FILE, FOLDER, POSSIBLE_INPUTS, POSSIBLE_OUTPUT, Dependency, Kind
 
 _ALL = ""
 """In place of the ending of names: all files below the folder."""
+_SUBFOLDERS = "/"
+"""The same, followed by a prefix: the names of the subfolders that begin with it."""
 
 _MAX_ENTRIES = 20_000
 _MAX_NAMED_FILES = 100
@@ -36,6 +38,12 @@ _SHARED_S = 2.0
 _HASHED_BYTES = 16 * 1024 * 1024
 """After so much, files are known by their size and time."""
 _ENVIRONMENT_MARKS = ("pyvenv.cfg", "conda-meta")
+_HASHED_OUTPUTS = 100
+_MAX_SETTINGS = 20
+_MAX_SETTINGS_BYTES = 32 * 1024
+_SETTINGS = (".yaml", ".yml", ".json", ".toml", ".ini", ".cfg", ".conf", ".env", ".Renviron", ".dcf", ".txt")
+_SHEETS = (".csv", ".tsv")
+_FURTHER_CODE = ("/Makefile", "/makefile", ".mk", ".sql")
 _NO_RESULT = re.compile(r"[/.](?:logs?|tmp|err)(?:/|$)")
 
 
@@ -43,27 +51,46 @@ class _Search:
     """For one command that has ended."""
 
     def __init__(self, use: ScriptUse, recording: Recording, run: str) -> None:
+        known = recording.known_files
+        code = [path for path in known if path.endswith(_FURTHER_CODE) and path not in use.scripts]
+        use = use._replace(scripts=(*use.scripts, *code[:_MAX_SETTINGS]))
         self._use = use
+        self._known = {*known}
+        self._row_words = {os.path.basename(word).partition(".")[0] for word in use.arguments} - {""}
         self._recording = recording
         self._states = _shared_states(run, use.scripts or use.inline_code, time.monotonic() // _SHARED_S)
         self._starts = _start_folders(use)
-        self._words = words_of(use, self._starts)
+        self._words = words_of(use, self._small_files(_SETTINGS), self._small_files(_SHEETS), self._starts)
+
+    def _small_files(self, suffixes: tuple[str, ...]) -> list[str]:
+        paths = sorted(path for path in self._known if path.endswith(suffixes))
+        return [*islice(filter(_is_small, dict.fromkeys([*self._of_row(paths), *paths])), _MAX_SETTINGS)]
 
     def dependencies(self) -> Iterator[Dependency]:
         for folder in self._starts:
             yield from self._parts_of(folder, is_searched=self._words.searches_start and folder == self._use.folder)
         for folder in filter(_is_data_folder, sorted(self._words.absolute)):
             yield from self._whole(folder, 0)
-        unknown = (path for path in sorted(self._words.files) if not self._recording.is_watched(path))
+        unknown = sorted(self._words.files - self._known)
         for path in islice(filter(_is_data_file, unknown), _MAX_NAMED_FILES):
             yield from self._files(*os.path.split(path))
 
     def _parts_of(self, folder: str, depth: int = 0, *, is_searched: bool = False) -> Iterator[Dependency]:
         for suffix in sorted(self._words.suffixes):
             yield from self._files(folder, suffix)
-        for name in names_in(folder) if depth < _MAX_DEPTH else ():
-            if (is_searched or name in self._words.names) and _is_data_folder(f"{folder}/{name}"):
+        names = names_in(folder) if depth < _MAX_DEPTH else []
+        prefixes = tuple(self._words.prefixes)
+        computed = [name for name in names if name.startswith(prefixes) or name in self._words.in_sheets]
+        named = [name for name in names if is_searched or name in self._words.names]
+        of_row = self._of_row(computed)
+        for name in dict.fromkeys([*named, *(of_row or computed)]):
+            if _is_data_folder(f"{folder}/{name}"):
                 yield from self._whole(f"{folder}/{name}", depth + 1)
+        used = [] if of_row else [each for each in prefixes if any(name.startswith(each) for name in computed)]
+        for prefix in [""] if is_searched else sorted(used):
+            ending = _SUBFOLDERS + prefix
+            if subfolders := _files_in(folder, ending):
+                yield Dependency(Kind.PACKAGE, folder, _digest_of(subfolders), POSSIBLE_INPUTS + ending)
 
     def _whole(self, folder: str, depth: int) -> Iterator[Dependency]:
         yield from self._files(folder, _ALL)
@@ -73,11 +100,28 @@ class _Search:
     def _files(self, folder: str, ending: str) -> Iterator[Dependency]:
         if state := self._state(folder, ending):
             yield Dependency(Kind.PACKAGE, folder, state, POSSIBLE_INPUTS + ending)
-            return
-        for path in islice(self._possible_outputs(folder, ending), _MAX_ENTRIES):
-            is_result = _is_data_file(path) and not _NO_RESULT.search(path[len(os.path.dirname(folder)) :])
-            if is_result and not self._recording.is_older(path):
+        else:
+            yield from self._outputs(folder, ending)
+
+    def _outputs(self, folder: str, ending: str) -> Iterator[Dependency]:
+        paths = filter(_is_data_file, islice(self._possible_outputs(folder, ending), _MAX_ENTRIES))
+        results = (path for path in paths if not _NO_RESULT.search(path.removeprefix(os.path.dirname(folder))))
+        changed = [path for path in results if not self._recording.is_older(path)]
+        of_row = {*self._of_row(changed)}
+        row_suffixes = {os.path.splitext(path)[1] for path in of_row}
+        for number, path in enumerate(changed):
+            if path in of_row or os.path.splitext(path)[1] not in row_suffixes:
+                max_bytes = states.SMALL_BYTES if number < _HASHED_OUTPUTS else -1
+                yield Dependency(Kind.READ, path, states.lasting_state(path, max_bytes), POSSIBLE_OUTPUT)
+            else:
                 yield Dependency(Kind.EXISTS, path, FILE)
+
+    def _of_row(self, paths: Iterable[str]) -> list[str]:
+        """Those that have one of the arguments as a whole word."""
+        if not self._row_words:
+            return []
+        pattern = re.compile(rf"(?<![^\W_])(?:{'|'.join(map(re.escape, self._row_words))})(?![^\W_])")
+        return [path for path in paths if pattern.search(os.path.splitext(path.removeprefix(self._use.folder))[0])]
 
     def _state(self, folder: str, ending: str) -> str:
         """Empty: there are no such files, or the attempt may have written some."""
@@ -90,8 +134,7 @@ class _Search:
     def _possible_outputs(self, folder: str, ending: str) -> Iterator[str]:
         names = [name for name in names_in(folder) if name.endswith(ending) and not name.startswith(".")]
         if len(names) > _FEW_NAMES:
-            stems = {os.path.basename(word).partition(".")[0] for word in self._use.arguments} - {""}
-            names = [name for name in names if any(stem in name for stem in stems)] or names
+            names = self._of_row(names) or names
         for name in names:
             yield f"{folder}/{name}"
             if ending == _ALL and _is_data_folder(f"{folder}/{name}"):
@@ -119,6 +162,8 @@ def state_of(folder: str, detail: str) -> str:
 def change_of(old: Dependency) -> str:
     """For people."""
     ending = old.detail.removeprefix(POSSIBLE_INPUTS)
+    if ending.startswith(_SUBFOLDERS):
+        return f"other folders {old.name}{ending}* (a possible input)"
     names = f"*{ending}" if ending.startswith(".") else ending
     return f"an earlier state of {old.name}/{names} (a possible input)"
 
@@ -145,6 +190,11 @@ def _is_data_file(path: str) -> bool:
     return states.kind_of(found) == FILE
 
 
+def _is_small(path: str) -> bool:
+    found = states.status_of(path)
+    return found is not None and found.st_size <= _MAX_SETTINGS_BYTES
+
+
 def _has_data_name(path: str) -> bool:
     """Scripts are left out, because the ones that a command uses are dependencies."""
     return not path.endswith(SCRIPTS) and not os.path.basename(path).startswith(".")
@@ -153,6 +203,9 @@ def _has_data_name(path: str) -> bool:
 def _files_in(folder: str, ending: str) -> list[str]:
     if ending == _ALL:
         paths = (each.path for each in states.walk(folder) if not each.is_dir())
+    elif ending.startswith(_SUBFOLDERS):
+        names = (name for name in names_in(folder) if name.startswith(ending.removeprefix(_SUBFOLDERS)))
+        paths = (f"{folder}/{name}" for name in names if _is_data_folder(f"{folder}/{name}"))
     else:
         paths = (f"{folder}/{name}" for name in names_in(folder) if name.endswith(ending))
     return [*filter(_has_data_name, islice(paths, _MAX_ENTRIES))]

@@ -8,7 +8,6 @@ from itertools import islice
 
 from meshflow.dependencies import file_events
 from meshflow.dependencies.literals import texts_in
-from meshflow.dependencies.named_files import SETTINGS
 from meshflow.dependencies.paths import absolute_path
 from meshflow.dependencies.recording import Recording, ScriptUse
 from meshflow.protocol.dependencies import Dependency, Kind
@@ -31,19 +30,12 @@ def patterns_in(values: Iterable[object], *, has_code: bool = False) -> list[str
     return [*dict.fromkeys(path if end else f"{path}*" for path, end in quoted if _is_path(path))]
 
 
-def use_of(functions: Iterable[object], values: Iterable[object], recording: Recording) -> ScriptUse:
+def use_of(functions: Iterable[object], values: Iterable[object]) -> ScriptUse:
     """All texts from which a task that has ended may have built its queries."""
     constants = tuple([text[:_MAX_QUERY_LENGTH] for text in texts_in(functions, has_code=True)])
     arguments = tuple([text[:_MAX_QUERY_LENGTH] for text in islice(texts_in(values), _MAX_ARGUMENTS)])
-    read = dict.fromkeys(each.name for each in recording.events if each.kind is Kind.READ and each.name[0] == "/")
-    return ScriptUse(
-        os.getcwd(),
-        scripts=tuple([path for path in read if path.endswith(".sql")]),
-        inline_code=(*constants, *arguments),
-        settings=tuple([path for path in read if path.endswith(SETTINGS)]),
-        arguments=arguments,
-        values=(*constants, *arguments),
-    )
+    texts = (*constants, *arguments)
+    return ScriptUse(os.getcwd(), scripts=(), inline_code=texts, arguments=arguments, values=texts)
 
 
 def record_matches(recording: Recording, pattern: str) -> None:

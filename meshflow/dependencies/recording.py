@@ -57,8 +57,6 @@ class ScriptUse(NamedTuple):
     folder: str
     scripts: tuple[str, ...]
     inline_code: tuple[str, ...]
-    settings: tuple[str, ...]
-    """The configuration files that the command or its scripts name."""
     arguments: tuple[str, ...]
     """The words that may tell its row from others."""
     values: tuple[str, ...] = ()
@@ -278,9 +276,10 @@ class Recording:
         if self.new_links and (targets := self._link_targets(path)) and dependency_name(targets[-1]):
             self._watch_target(path, targets[-1])
 
-    def is_watched(self, path: str) -> bool:
-        """Whether the record will have this file."""
-        return path in self._initial_states or path in self._read
+    @property
+    def known_files(self) -> list[str]:
+        """The existing files that the attempt has read, or that its commands name."""
+        return [*self._read, *(path for path, state in self._initial_states.items() if state)]
 
     def _watch_target(self, path: str, target: str) -> None:
         for table in (self._outputs, self._absolute):

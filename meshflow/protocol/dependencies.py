@@ -28,6 +28,8 @@ current folder, if the attempt has only asked for its name."""
 INCIDENTAL = "incidental"
 """The `detail` of the current folder, if only a library has looked there in vain for its settings, or if a loop
 has built relative paths that lead to no file."""
+POSSIBLE_OUTPUT = "output"
+"""The `detail` of a file with its state after the attempt, whose scripts may have written it."""
 MEASURED = "measured"
 """The `detail` of a file whose size or time was asked for."""
 
@@ -36,7 +38,7 @@ PROGRAM = "program in "
 SETTING = "setting"
 """The `detail` of the time zone or the locale of a command, which count as versions."""
 POSSIBLE_INPUTS = "files "
-"""The `detail` of a folder whose files count as a version is this, and the end of their names if not all count."""
+"""The `detail` of a folder whose files count as a version is this, and what selects them if not all count."""
 
 DIGITS = 24
 

@@ -44,7 +44,7 @@ def script_that_writes(expression):
 def test_a_new_file_in_a_listed_folder_repeats_the_command(client, top, listing):
     write(top, script_that_writes(f"len(list({listing}))"))
     completed(run(client, top, cached("$python scripts/a.py")))
-    assert not ran(run(client, top))
+    assert not ran(completed(run(client, top)))
     write(top, {"in/b.txt": ""})
     completed(run(client, top))
     assert outputs(top) == {"o": b"2"}
@@ -63,7 +63,7 @@ def test_a_script_that_runs_from_its_temporary_copy_follows_the_data_beside_it(c
     monkeypatch.chdir(top / "other")
     write(top, script_that_writes("(ROOT / 'in' / 'a.txt').read_text()"))
     completed(run(client, top, cached("$python scripts/a.py")))
-    assert not ran(run(client, top))
+    assert not ran(completed(run(client, top)))
     write(top, {"in/a.txt": "edited\n"})
     completed(run(client, top))
     assert outputs(top) == {"o": b"edited\n"}
@@ -130,6 +130,9 @@ def test_other_rows_and_other_folders_give_no_note(client, top):
     [
         'ROOT="$(cd "$(dirname "$0")/.." && pwd)"\nfor f in "$ROOT"/in/*.txt; do cat "$f"; done',
         'DATA="${DATA_DIR:-in}"\ncat "${DATA}"/*.txt',
+        "for d in i*; do cat $d/*.txt; done",
+        "for d in */; do cat $d/a.txt || true; done",
+        "cat `find . -name '*.txt'`",
         "ROOT=$(pwd)\nDATA=$ROOT/in\ncat $DATA/*.txt",
     ],
 )
@@ -146,7 +149,7 @@ def test_a_removed_output_with_a_computed_name_is_made_again_but_a_log_is_not(cl
     write(top, {"scripts/a.py": HEAD + text, "logs/old": "", **{f"out/{n}": "" for n in range(other_count)}})
     completed(run(client, top, cached("$python scripts/a.py s1")))
     (top / "logs/fit-s1.txt").unlink()
-    assert not ran(run(client, top))
+    assert not ran(completed(run(client, top)))
     (top / "out/fit-s1.txt").unlink()
     completed(run(client, top))
     assert (top / "out/fit-s1.txt").read_text() == "made"
@@ -180,3 +183,56 @@ def test_the_files_of_a_computed_query_are_named(client, top, query):
     assert notes(run(client, top)) == "[]"
     write(top, {"in/a.csv": "x\n1\n100\n"})
     assert MAY_READ in notes(run(client, top))
+
+
+def test_an_earlier_argument_replaces_the_outputs_of_a_later_one(client, top):
+    write(top, {"scripts/a.py": f"{HEAD}(ROOT / 'out' / f'{{sys.argv[1]}}.txt').write_text(sys.argv[2])"})
+    for value in ("one", "two", "one"):
+        line = f"ShellTask('s', '$python scripts/a.py $s {value}', cache=True).map([{{'s': 'x'}}, {{'s': 'y'}}])"
+        completed(run(client, top, line))
+        assert outputs(top) == {"o": b"", "x.txt": value.encode(), "y.txt": value.encode()}
+    (top / "out/x.txt").write_text("edited")
+    assert ran(completed(run(client, top))) == {"s": 1}
+
+
+@pytest.mark.parametrize("settings", ["f'configs/{sys.argv[1]}.yml'", "'params.txt'"])
+def test_a_folder_in_any_file_of_settings_is_named(client, top, settings):
+    text = f"{HEAD}print(Path(open({settings}).read().split()[1], 'a.txt').read_text())"
+    write(top, {"scripts/a.py": text, "configs/one.yml": "raw: in", "params.txt": "raw in"})
+    completed(run(client, top, cached("$python scripts/a.py one > out/o")))
+    write(top, {"in/a.txt": "edited\n"})
+    assert f"{top}/in/ {MAY_READ}" in notes(run(client, top))
+
+
+@pytest.mark.skipif(shutil.which("make") is None, reason="make is not installed")
+def test_a_makefile_in_another_folder_is_read(client, top):
+    write(top, {"build/Makefile": "all:\n\tcat $(wildcard ../in/*.txt) > ../out/o\n"})
+    completed(run(client, top, cached("make -C build")))
+    write(top, {"in/a.txt": "edited\n"})
+    assert f"{top}/in/ {MAY_READ}" in notes(run(client, top))
+
+
+def test_an_output_folder_with_a_computed_name_is_made_again(client, top):
+    text = "out = Path(f'fit_{sys.argv[1]}')\nout.mkdir()\n(out / 'n').write_text('made')"
+    write(top, {"scripts/a.py": HEAD + text})
+    completed(run(client, top, cached("$python scripts/a.py s1")))
+    shutil.rmtree(top / "fit_s1")
+    completed(run(client, top))
+    assert (top / "fit_s1/n").read_text() == "made"
+
+
+@pytest.mark.parametrize("folders", ["Path().glob('sub-*')", "map(Path, open('samples.csv').read().split())"])
+def test_the_folders_of_subjects_are_named(client, top, folders):
+    write(top, {"sub-1/a": "1", "samples.csv": "sub-1"})
+    write(top, script_that_writes(f"[(each / 'a').read_text() for each in {folders}]"))
+    completed(run(client, top, cached("$python scripts/a.py")))
+    assert notes(run(client, top)) == "[]"
+    write(top, {"sub-1/a": "edited"})
+    assert f"{top}/sub-1/ {MAY_READ}" in notes(run(client, top))
+
+
+def test_a_new_folder_of_a_subject_is_named(client, top):
+    write(top, {"sub-1/a": "1", "scripts/a.sh": "for d in sub-*; do cat $d/a; done"})
+    completed(run(client, top, cached("bash scripts/a.sh > out/o")))
+    write(top, {"sub-2/a": "2"})
+    assert f"{top}/sub-* {MAY_READ}" in notes(run(client, top)) or outputs(top) == {"o": b"12"}
