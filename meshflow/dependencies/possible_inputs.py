@@ -15,7 +15,7 @@ from functools import lru_cache
 from itertools import islice
 from pathlib import PurePath
 
-from meshflow.dependencies import states
+from meshflow.dependencies import states, whole_folder
 from meshflow.dependencies.joined_paths import LEVELS
 from meshflow.dependencies.named_files import SCRIPTS, names_in
 from meshflow.dependencies.path_words import words_of
@@ -58,7 +58,8 @@ class _Search:
         self._known = {*known}
         self._row_words = {os.path.basename(word).partition(".")[0] for word in use.arguments} - {""}
         self._recording = recording
-        self._states = _shared_states(run, use.scripts or use.inline_code, time.monotonic() // _SHARED_S)
+        self._sharers = run, use.scripts or use.inline_code, time.monotonic() // _SHARED_S
+        self._states = _shared_states(self._sharers)
         self._starts = _start_folders(use)
         self._words = words_of(use, self._small_files(_SETTINGS), self._small_files(_SHEETS), self._starts)
 
@@ -67,7 +68,10 @@ class _Search:
         return [*islice(filter(_is_small, dict.fromkeys([*self._of_row(paths), *paths])), _MAX_SETTINGS)]
 
     def dependencies(self) -> Iterator[Dependency]:
+        has_code_beyond_command = self._use.scripts or self._use.values
         for folder in self._starts:
+            if has_code_beyond_command and not any(folder.startswith(f"{each}/") for each in self._starts):
+                yield from whole_folder.versions_of(folder, self._sharers)
             yield from self._parts_of(folder, is_searched=self._words.searches_start and folder == self._use.folder)
         for folder in filter(_is_data_folder, sorted(self._words.absolute)):
             yield from self._whole(folder, 0)
@@ -142,7 +146,7 @@ class _Search:
 
 
 @lru_cache(maxsize=16)
-def _shared_states(_run: str, _code: tuple[str, ...], _period: float) -> dict[tuple[str, str], str]:
+def _shared_states(_sharers: object) -> dict[tuple[str, str], str]:
     """Rows and calls that end together share each look at a folder."""
     return {}
 

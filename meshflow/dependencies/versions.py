@@ -1,5 +1,6 @@
 """The versions of the packages and programs that a result was made with. If they differ from those that would run now,
-the result is kept, and its user is told. The same holds for `command_settings.py` and `possible_inputs.py`.
+the result is kept, and its user is told. The same holds for `command_settings.py`, `possible_inputs.py` and
+`whole_folder.py`.
 
 Nothing is imported or started to find a version, so it is the same before and after a task has run.
 """
@@ -16,7 +17,7 @@ from meshflow.dependencies import commands
 from meshflow.dependencies.paths import dependency_name
 from meshflow.hashes import blake2b
 from meshflow.interpreter.misfit import python_for_programs
-from meshflow.protocol.dependencies import DIGITS, POSSIBLE_INPUTS, PROGRAM, SETTING, Dependency, Kind
+from meshflow.protocol.dependencies import DIGITS, POSSIBLE_INPUTS, PROGRAM, SETTING, WHOLE_FOLDER, Dependency, Kind
 from meshflow.protocol.environment import COMMANDS_FOLDER
 from meshflow.sources.distributions import version_of
 
@@ -82,6 +83,10 @@ def _state(name: str, detail: str, node_path: str) -> str:
         from meshflow.dependencies.command_settings import state_of  # Only commands need it.
 
         return state_of(name)
+    if detail == WHOLE_FOLDER:
+        from meshflow.dependencies import whole_folder  # Only cached scripts need it.
+
+        return whole_folder.state_of(name)
     if detail.startswith(POSSIBLE_INPUTS):
         from meshflow.dependencies import possible_inputs  # Only cached scripts need it.
 
@@ -103,6 +108,10 @@ def _change(old: Dependency, state: str) -> str:
         from meshflow.dependencies.command_settings import change_of  # Only commands need it.
 
         return change_of(old.name, old.state, state)
+    if old.detail == WHOLE_FOLDER:
+        from meshflow.dependencies import whole_folder  # Only cached scripts need it.
+
+        return whole_folder.change_of(old.name)
     if old.detail.startswith(POSSIBLE_INPUTS):
         from meshflow.dependencies import possible_inputs  # Only cached scripts need it.
 

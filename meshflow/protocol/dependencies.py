@@ -37,6 +37,8 @@ PROGRAM = "program in "
 """The `detail` of a program is this, and the folders in which it was looked for."""
 SETTING = "setting"
 """The `detail` of the time zone or the locale of a command, which count as versions."""
+WHOLE_FOLDER = "whole folder"
+"""The `detail` of the folder where an untraced script has run, which counts as a version."""
 POSSIBLE_INPUTS = "files "
 """The `detail` of a folder whose files count as a version is this, and what selects them if not all count."""
 

@@ -114,14 +114,14 @@ def test_the_input_folder_counts_beside_an_output_folder(client, top):
     assert "data/fit" not in said
 
 
-def test_other_rows_and_other_folders_give_no_note(client, top):
+def test_other_rows_and_other_folders_are_no_possible_inputs(client, top):
     text = "Path('out', Path(sys.argv[1]).name).write_text(open(sys.argv[1]).read())"
     write(top, {"scripts/a.py": HEAD + text, "in/b.txt": "b\n"})
     line = "ShellTask('s', '$python scripts/a.py in/$s.txt', cache=True).map([{'s': 'a'}, {'s': 'b'}])"
     completed(run(client, top, line))
     write(top, {"in/b.txt": "edited\n", "other/a.txt": "edited\n", "notes.txt": ""})
     for _ in range(2):
-        assert notes(run(client, top)) == "[]"
+        assert MAY_READ not in notes(run(client, top))
     assert (top / "out/b.txt").read_text() == "edited\n"
 
 
@@ -160,7 +160,7 @@ def test_a_shared_module_of_paths_names_only_the_folders_that_the_script_uses(cl
     write(top, {"scripts/paths.py": paths, "scripts/a.py": "from paths import RAW\nprint(*RAW.iterdir())"})
     completed(run(client, top, cached("$python scripts/a.py > out/o")))
     write(top, {"other/a.txt": "of a later task"})
-    assert notes(run(client, top)) == "[]"
+    assert MAY_READ not in notes(run(client, top))
     (top / "in").rename(top / "moved")
     assert f"{top}/in/ {MAY_READ}" in notes(run(client, top))
 
@@ -236,3 +236,16 @@ def test_a_new_folder_of_a_subject_is_named(client, top):
     completed(run(client, top, cached("bash scripts/a.sh > out/o")))
     write(top, {"sub-2/a": "2"})
     assert f"{top}/sub-* {MAY_READ}" in notes(run(client, top)) or outputs(top) == {"o": b"12"}
+
+
+@pytest.mark.parametrize("change", ["echo edited > in/a.txt", "echo new > in/b.txt", "rm out/copy"])
+def test_any_change_gives_a_note_if_no_word_leads_to_it(client, top, change):
+    text = "i, o = 'ni'[::-1], 'tuo'[::-1]\n"
+    text += "Path(o, 'copy').write_text(''.join(map(Path.read_text, Path(i).iterdir())))"
+    write(top, {"scripts/a.py": HEAD + text, "out/copy": ""})
+    completed(run(client, top, cached("$python scripts/a.py")))
+    assert notes(run(client, top)) == "[]"
+    subprocess.run(change, shell=True, check=True)
+    assert f"an earlier state of {top} (their code may use any file" in notes(run(client, top))
+    completed(client.submit_packed(packed(top), remake=True))
+    assert (top / "out/copy").read_text() == "".join(each.read_text() for each in (top / "in").iterdir())
