@@ -107,6 +107,10 @@ def test_invariants_hold_for_maps_of_maps_and_their_retries(seeds: range) -> Non
         play(Scenario(seed, trouble=("usual", "rough", "none")[seed % 3], retry=True, streams=True))
 
 
+def test_a_retry_may_stop_before_it_has_recomputed_the_lost_input_of_a_kept_task() -> None:
+    play(Scenario(199, trouble="rough", retry=True, streams=True))
+
+
 @pytest.mark.parametrize("nodes", [1, 3])
 @pytest.mark.parametrize(("high", "low"), [("cpus=2", ""), ("", "cpus=1"), ("cpus=2", "cpus=1")])
 def test_priority_holds_between_tasks_with_and_without_needs(nodes, high, low):

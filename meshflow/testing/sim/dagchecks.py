@@ -160,7 +160,7 @@ def _check_results(history: DagHistory, ends: dict[int, TaskEnded]) -> None:
         parents = [edge.parent for edge in history.definition.spec.edges if edge.child == task]
         if any(parent in lost and ends[parent].state is not State.COMPLETED for parent in parents):
             continue  # The run was stopped before the lost input was computed again.
-        inputs = [history.content(ends[parent].value) for parent in parents if ends[parent].state is not State.SKIPPED]
+        inputs = [_input_of(history, task, ends[each]) for each in parents if ends[each].state is not State.SKIPPED]
         result = result_of(history.name(task), ([history.rows[task]] if task in history.rows else []) + inputs)
         is_right = history.content(end.value) == result
         require(is_right, f"{history.run}: the result of {history.name(task)!r} is not that of its inputs")
@@ -168,6 +168,16 @@ def _check_results(history: DagHistory, ends: dict[int, TaskEnded]) -> None:
         rows = None if values is None else tuple(map(history.content, values))
         is_split = rows == program_of(history.definition, task).split(result) or history.state is not State.COMPLETED
         require(is_split, f"{history.run}: the rows of {history.name(task)!r} are not those of its result: {rows}")
+
+
+def _input_of(history: DagHistory, task: int, parent: TaskEnded) -> bytes:
+    """A retry keeps a task while it computes the lost result of its parent again, and may stop in between."""
+    if parent.state is not State.COMPLETED and task in history.reused():
+        earlier = [each for each in history.past if each.name == history.name(parent.task)]
+        results = [each.result for each in earlier if each.state is State.COMPLETED]
+        if results:
+            return results[-1]
+    return history.content(parent.value)
 
 
 def _check_executions(history: DagHistory, task: int, end: TaskEnded) -> None:
