@@ -6,14 +6,15 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import groupby, islice
 
+from meshflow.dependencies.commands import _QUOTED
 from meshflow.dependencies.named_files import WORD, NamedFiles, read_text
 from meshflow.dependencies.recording import ScriptUse
+from meshflow.dependencies.scripts import _COMMENT
 
 _MAX_WORDS = 5000
 _WITH_QUOTED_PATHS = (".py", ".R", ".r", ".jl", ".m", ".pl", ".pm", ".rb", ".js", ".sql")
 """In shells, makefiles and settings, any word may be a path."""
 
-_QUOTED = re.compile(r""""([^"\n]+)"|'([^'\n]+)'""")
 _JOIN = re.compile(r"""(["'][\w/ -]+)["']\)?\s*[/,]\s*f?["']""")
 """The gap between two parts of a path, as in `"data" / "x.csv"`."""
 _SUFFIX = re.compile(r"\.\]?([A-Za-z]\w*)\$?$")
@@ -23,7 +24,6 @@ _SETTING = re.compile(r"""\s*"?(\w+)"? *[=:][^;]*""")
 _CONSTANT = re.compile(r"([A-Z][A-Z\d_]*) *(?:=|<-)[^;]*")
 _LETTER = re.compile(r"[^\W\d]")
 _IDENTIFIER = re.compile(r"\w+")
-_COMMENT = re.compile(r"^[ \t]*#.*", re.MULTILINE)
 _LISTING = re.compile(r"""\b(?:walk|listdir|scandir|iterdir|rglob|list[.](?:files|dirs)|readdir)\(|["']\*\*?/""")
 _START_FOLDER = re.compile(
     r"""["']\./?["']|\b(?:cwd|getcwd|getwd|pwd|Path|listdir|files|dirs)\(\)|files\(pattern|["']\*\*?/"""

@@ -37,7 +37,6 @@ _FEW_NAMES = 200
 _SHARED_S = 2.0
 _HASHED_BYTES = 16 * 1024 * 1024
 """After so much, files are known by their size and time."""
-_ENVIRONMENT_MARKS = ("pyvenv.cfg", "conda-meta")
 _HASHED_OUTPUTS = 100
 _MAX_SETTINGS = 20
 _MAX_SETTINGS_BYTES = 32 * 1024
@@ -186,7 +185,7 @@ def _is_data_folder(path: str) -> bool:
     if os.path.basename(path).startswith((".", "__")) or not dependency_name(path).startswith("/"):
         return False
     is_folder = states.kind_of(states.status_of(path)) == FOLDER
-    return is_folder and not any(states.status_of(f"{path}/{mark}") for mark in _ENVIRONMENT_MARKS)
+    return is_folder and not whole_folder.is_environment(path)
 
 
 def _is_data_file(path: str) -> bool:
@@ -206,7 +205,7 @@ def _has_data_name(path: str) -> bool:
 
 def _files_in(folder: str, ending: str) -> list[str]:
     if ending == _ALL:
-        paths = (each.path for each in states.walk(folder) if not each.is_dir())
+        paths = (each.path for each in states.walk(folder) if not states.is_folder(each))
     elif ending.startswith(_SUBFOLDERS):
         names = (name for name in names_in(folder) if name.startswith(ending.removeprefix(_SUBFOLDERS)))
         paths = (f"{folder}/{name}" for name in names if _is_data_folder(f"{folder}/{name}"))

@@ -146,6 +146,14 @@ def entries_of(path: str) -> list[os.DirEntry[str]]:
         return []
 
 
+def is_folder(entry: os.DirEntry[str]) -> bool:
+    """Whether it is a folder, or a link to one."""
+    try:
+        return entry.is_dir()
+    except OSError:  # A link to itself, or into a folder of someone else.
+        return False
+
+
 def walk(path: str) -> Iterator[os.DirEntry[str]]:
     """All entries below a folder, except those in hidden folders."""
     for entry in entries_of(path):

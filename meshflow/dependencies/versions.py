@@ -111,7 +111,7 @@ def _change(old: Dependency, state: str) -> str:
     if old.detail == WHOLE_FOLDER:
         from meshflow.dependencies import whole_folder  # Only cached scripts need it.
 
-        return whole_folder.change_of(old.name)
+        return whole_folder.change_of(old)
     if old.detail.startswith(POSSIBLE_INPUTS):
         from meshflow.dependencies import possible_inputs  # Only cached scripts need it.
 

@@ -1,10 +1,14 @@
-"""The state of everything in the folder where an untraced script has run.
+"""The state of the folder where an untraced script has run, without hidden folders and Python environments.
 
 No reading of code finds all files of a script. So a cached result counts this state as a version (`versions.py`), and
-is never reused after any change there without a note. The outputs of later tasks are such changes too.
+is never reused after a change there without a note. The outputs of later tasks are such changes too.
+
+Invariant: a state never returns, because the times of folders count. So rows can share a look that is older than their
+own outputs.
 """
 
 import os
+from collections.abc import Iterator
 from functools import lru_cache
 from itertools import islice
 
@@ -14,6 +18,9 @@ from meshflow.hashes import blake2b
 from meshflow.protocol.dependencies import DIGITS, WHOLE_FOLDER, Dependency, Kind
 
 _MAX_ENTRIES = 20_000
+_TOO_LARGE = "?"
+"""The start of the random state of a folder with more entries."""
+_ENVIRONMENT_MARKS = ("pyvenv.cfg", "conda-meta")
 
 
 @lru_cache(maxsize=16)
@@ -28,16 +35,35 @@ def state_of(folder: str) -> str:
     """Empty: this host lacks the folder. With too many files, it differs each time."""
     if states.status_of(folder) is None:
         return ""
-    entries = [*islice(states.walk(folder), _MAX_ENTRIES)]
-    if len(entries) == _MAX_ENTRIES:
-        return os.urandom(DIGITS // 2).hex()
+    paths = [folder, *islice(_paths_below(folder), _MAX_ENTRIES)]
+    if len(paths) > _MAX_ENTRIES:
+        return _TOO_LARGE + os.urandom(DIGITS // 2).hex()
     digest = blake2b(digest_size=DIGITS // 2)
-    for entry in entries:
-        if not entry.is_dir():
-            digest.update(os.fsencode(f"{entry.path}\0{states.file_state(entry.path, -1)}\0"))
+    for path in paths:
+        if found := states.status_of(path):
+            digest.update(os.fsencode(f"{path}\0{found.st_size} {found.st_mtime_ns}\0"))
     return digest.hexdigest()
 
 
-def change_of(folder: str) -> str:
+def change_of(old: Dependency) -> str:
     """For people."""
-    return f"an earlier state of {folder} (their code may use any file there, unless it has inputs= or trace=True)"
+    reason = "their code may use any file there, unless it has inputs= or trace=True"
+    if old.state.startswith(_TOO_LARGE):
+        return f"{old.name}, which has too many files to compare ({reason})"
+    return f"an earlier state of {old.name} ({reason})"
+
+
+def is_environment(folder: str) -> bool:
+    """Whether it holds installed packages, which have versions of their own."""
+    return any(states.status_of(f"{folder}/{mark}") for mark in _ENVIRONMENT_MARKS)
+
+
+def _paths_below(folder: str, *, follows_links: bool = True) -> Iterator[str]:
+    """Data is often linked into a project. Further links there are not followed, because they may form a cycle."""
+    for entry in states.entries_of(folder):
+        if not states.is_folder(entry):
+            yield entry.path
+        elif not entry.name.startswith(".") and not is_environment(entry.path):
+            yield entry.path
+            if follows_links or not entry.is_symlink():
+                yield from _paths_below(entry.path, follows_links=follows_links and not entry.is_symlink())

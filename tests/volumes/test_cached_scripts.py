@@ -129,18 +129,31 @@ def test_other_rows_and_other_folders_are_no_possible_inputs(client, top):
     "text",
     [
         'ROOT="$(cd "$(dirname "$0")/.." && pwd)"\nfor f in "$ROOT"/in/*.txt; do cat "$f"; done',
-        'DATA="${DATA_DIR:-in}"\ncat "${DATA}"/*.txt',
         "for d in i*; do cat $d/*.txt; done",
         "for d in */; do cat $d/a.txt || true; done",
+    ],
+)
+def test_a_pattern_in_a_shell_script_is_followed(client, top, text):
+    write(top, {"scripts/a.sh": text})
+    completed(run(client, top, cached("bash scripts/a.sh > out/o")))
+    write(top, {"in/a.txt": "edited\n"})
+    completed(run(client, top))
+    assert outputs(top) == {"o": b"edited\n"}
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        'DATA="${DATA_DIR:-in}"\ncat "${DATA}"/*.txt',
         "cat `find . -name '*.txt'`",
         "ROOT=$(pwd)\nDATA=$ROOT/in\ncat $DATA/*.txt",
     ],
 )
-def test_a_folder_in_a_shell_variable_is_followed_or_named(client, top, text):
+def test_a_folder_that_a_shell_script_computes_is_named(client, top, text):
     write(top, {"scripts/a.sh": text})
     completed(run(client, top, cached("bash scripts/a.sh > out/o")))
     write(top, {"in/a.txt": "edited\n"})
-    assert MAY_READ in notes(run(client, top)) or outputs(top) == {"o": b"edited\n"}
+    assert MAY_READ in notes(run(client, top))
 
 
 @pytest.mark.parametrize("other_count", [0, 300])
@@ -232,10 +245,10 @@ def test_the_folders_of_subjects_are_named(client, top, folders):
 
 
 def test_a_new_folder_of_a_subject_is_named(client, top):
-    write(top, {"sub-1/a": "1", "scripts/a.sh": "for d in sub-*; do cat $d/a; done"})
-    completed(run(client, top, cached("bash scripts/a.sh > out/o")))
+    write(top, {"sub-1/a": "1", **script_that_writes("[(each / 'a').read_text() for each in Path().glob('sub-*')]")})
+    completed(run(client, top, cached("$python scripts/a.py")))
     write(top, {"sub-2/a": "2"})
-    assert f"{top}/sub-* {MAY_READ}" in notes(run(client, top)) or outputs(top) == {"o": b"12"}
+    assert f"{top}/sub-* {MAY_READ}" in notes(run(client, top))
 
 
 @pytest.mark.parametrize("change", ["echo edited > in/a.txt", "echo new > in/b.txt", "rm out/copy"])
