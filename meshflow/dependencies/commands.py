@@ -42,6 +42,13 @@ _OF_PACKAGES = {
     **dict.fromkeys(("matplotlib", "pylab", "seaborn"), "matplotlibrc"),
 }
 """The same for packages."""
+_FINDING_FILES = frozenset(
+    (
+        *("make", "snakemake", "sqlite3", "duckdb", "psql", "mysql", "gnuplot", "pandoc", "quarto", "latexmk"),
+        *("pdflatex", "xelatex", "lualatex", "cc", "c++", "gcc", "g++", "clang", "clang++", "gfortran"),
+    )
+)
+"""These follow names in code that is not read here."""
 _OUTPUT_OPTION = re.compile(r"-o|--?(?:out|dest|log)[\w-]*|of")
 
 _PROGRAM = re.compile(r"\w[\w.+-]*")
@@ -65,6 +72,11 @@ def is_interpreter(path: str) -> bool:
     """Whether this program is a shell or Python, which differ between hosts without any effect."""
     name = os.path.basename(path)
     return name in SHELLS or name.endswith(".py") or bool(_PYTHON.fullmatch(name))
+
+
+def finds_own_files(found: NamedFiles) -> bool:
+    """Whether a command may use files in its working directory that it does not name, as `find .` does."""
+    return found.names_start_folder or not _FINDING_FILES.isdisjoint(map(os.path.basename, found.programs))
 
 
 def parse_command(arguments: Sequence[str], folder: str, environment: Mapping[str, str]) -> NamedFiles:
@@ -172,6 +184,7 @@ class _Reader:
             self.found.note(self.found.logs, rest)
             return
         self.found.note(self.found.outputs, _outputs(name, rest))
+        self.found.names_start_folder |= "." in rest or "./" in rest
         if program in (".", "source"):
             self._add_scripts(*[path for word in rest[:1] for path in _BELOW_SCRIPT.findall(word) or [word]])
         elif program:

@@ -67,10 +67,9 @@ class _Search:
         return [*islice(filter(_is_small, dict.fromkeys([*self._of_row(paths), *paths])), _MAX_SETTINGS)]
 
     def dependencies(self) -> Iterator[Dependency]:
-        has_code_beyond_command = self._use.scripts or self._use.values
+        if self._use.may_use_any_file:
+            yield from whole_folder.versions_of(_top_folder(self._use.folder, self._starts), self._sharers)
         for folder in self._starts:
-            if has_code_beyond_command and not any(folder.startswith(f"{each}/") for each in self._starts):
-                yield from whole_folder.versions_of(folder, self._sharers)
             yield from self._parts_of(folder, is_searched=self._words.searches_start and folder == self._use.folder)
         for folder in filter(_is_data_folder, sorted(self._words.absolute)):
             yield from self._whole(folder, 0)
@@ -179,6 +178,13 @@ def _start_folders(use: ScriptUse) -> list[str]:
         is_inside = script.startswith(f"{use.folder}/")
         folders += [each for each in parents if each.startswith(f"{use.folder}/")] if is_inside else parents[:LEVELS]
     return [*filter(dependency_name, dict.fromkeys(folders))]
+
+
+def _top_folder(folder: str, starts: Iterable[str]) -> str:
+    """A script may start in a subfolder of its project. The folders above `~/bin` are no project."""
+    home = PurePath(os.path.expanduser("~"))
+    above = [each for each in starts if folder.startswith(f"{each}/") and not home.is_relative_to(each)]
+    return min([folder, *above], key=len)
 
 
 def _is_data_folder(path: str) -> bool:

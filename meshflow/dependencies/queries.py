@@ -35,7 +35,9 @@ def use_of(functions: Iterable[object], values: Iterable[object]) -> ScriptUse:
     constants = tuple([text[:_MAX_QUERY_LENGTH] for text in texts_in(functions, has_code=True)])
     arguments = tuple([text[:_MAX_QUERY_LENGTH] for text in islice(texts_in(values), _MAX_ARGUMENTS)])
     texts = (*constants, *arguments)
-    return ScriptUse(os.getcwd(), scripts=(), inline_code=texts, arguments=arguments, values=texts)
+    return ScriptUse(
+        os.getcwd(), scripts=(), inline_code=texts, arguments=arguments, may_use_any_file=True, values=texts
+    )
 
 
 def record_matches(recording: Recording, pattern: str) -> None:

@@ -59,6 +59,8 @@ class ScriptUse(NamedTuple):
     inline_code: tuple[str, ...]
     arguments: tuple[str, ...]
     """The words that may tell its row from others."""
+    may_use_any_file: bool
+    """Whether it runs code that the command does not contain (`whole_folder.py`)."""
     values: tuple[str, ...] = ()
     """Further texts that may be parts of paths."""
 

@@ -21,6 +21,10 @@ _MAX_ENTRIES = 20_000
 _TOO_LARGE = "?"
 """The start of the random state of a folder with more entries."""
 _ENVIRONMENT_MARKS = ("pyvenv.cfg", "conda-meta")
+_ADVICE = (
+    "their code may use any file there, even a later output; inputs= and outputs= end this note, "
+    "and so does --trace for commands"
+)
 
 
 @lru_cache(maxsize=16)
@@ -47,10 +51,9 @@ def state_of(folder: str) -> str:
 
 def change_of(old: Dependency) -> str:
     """For people."""
-    reason = "their code may use any file there, unless it has inputs= or trace=True"
     if old.state.startswith(_TOO_LARGE):
-        return f"{old.name}, which has too many files to compare ({reason})"
-    return f"an earlier state of {old.name} ({reason})"
+        return f"{old.name}, which has too many files to compare ({_ADVICE})"
+    return f"an earlier state of {old.name} ({_ADVICE})"
 
 
 def is_environment(folder: str) -> bool:

@@ -262,3 +262,41 @@ def test_any_change_gives_a_note_if_no_word_leads_to_it(client, top, change):
     assert f"an earlier state of {top} (their code may use any file" in notes(run(client, top))
     completed(client.submit_packed(packed(top), remake=True))
     assert (top / "out/copy").read_text() == "".join(each.read_text() for each in (top / "in").iterdir())
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "find . -name a.txt | xargs cat",
+        "grep -rh ^edit . || true",
+        "sqlite3 < load.sql",
+        "sqlite3 :memory: '.read load.sql'",
+        "gcc -E -P main.c",
+    ],
+)
+def test_a_program_that_finds_its_own_files_gives_a_note_and_remake_gives_the_result_of_the_shell(client, top, command):
+    if shutil.which(command.split()[0]) is None:
+        pytest.skip(f"{command.split()[0]} is not installed")
+    write(
+        top, {"load.sql": "create table t(x);\n.import in/a.txt t\nselect x from t;", "main.c": '#include "in/a.txt"'}
+    )
+    completed(run(client, top, cached(f"({command}) > ../found")))
+    assert notes(run(client, top)) == "[]"
+    write(top, {"in/a.txt": "edited\n"})
+    assert "kept results were made with" in notes(run(client, top))
+    completed(client.submit_packed(packed(top), remake=True))
+    assert (top.parent / "found").read_bytes() == subprocess.check_output(command, shell=True) == b"edited\n"
+
+
+def test_the_folder_of_a_tool_outside_the_project_does_not_count(client, top):
+    write(top.parent / "tools", {"bin/hello.sh": "echo hello"})
+    completed(run(client, top, cached(f"bash {top.parent}/tools/bin/hello.sh > out/o")))
+    write(top.parent / "tools", {"other": ""})
+    assert notes(run(client, top)) == "[]"
+
+
+def test_the_project_counts_for_its_script_that_starts_in_a_subfolder(client, top):
+    write(top, {"scripts/a.py": "print(open('txt.a/ni/..'[::-1]).read())"})
+    completed(run(client, top, f"ShellTask('s', '$python ../scripts/a.py', cwd='{top}/out', cache=True)()"))
+    write(top, {"in/a.txt": "edited\n"})
+    assert f"an earlier state of {top} (" in notes(run(client, top))
