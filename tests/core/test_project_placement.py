@@ -16,7 +16,9 @@ COPY_WAS_USED = Outcome(Cause.NEEDS_PROJECT, "data/a.nc", notes=(COPY,))
 
 @pytest.fixture
 def placement():
-    fold = SimpleNamespace(tasks=SimpleNamespace(shapes=[SimpleNamespace(at_most_once=False, fingerprint="f")] * 100))
+    shapes = [SimpleNamespace(at_most_once=False, fingerprint="f")] * 100
+    tasks = SimpleNamespace(shapes=shapes, names=[f"fit{number}" for number in range(100)])
+    fold = SimpleNamespace(tasks=tasks, mapped_name=lambda task: "")
     dispatcher = SimpleNamespace(rematch=lambda: None)
     return ProjectPlacement(ProjectHost(HostPath("home", "/project"), ()), fold, dispatcher, b"")
 
@@ -24,6 +26,11 @@ def placement():
 def test_a_kind_moves_when_one_of_its_tasks_is_returned_twice(placement):
     assert [placement.note_returned(task, "fit", BOB, COPY_WAS_USED) for task in (0, 1, 0)] == [False, False, True]
     assert [note.topic for note in placement.notes] == [Topic.PROJECT_COPY, Topic.PROJECT_FILES]
+
+
+def test_the_note_names_a_task_with_its_digits(placement):
+    placement.note_returned(5, "fit", BOB, Outcome(Cause.NEEDS_PROJECT, "data/a.nc"))
+    assert [note.detail for note in placement.notes] == ["'fit5' (data/a.nc)"]
 
 
 def test_not_all_rows_of_a_large_map_are_tried_in_vain(placement):

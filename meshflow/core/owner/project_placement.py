@@ -116,7 +116,8 @@ class ProjectPlacement:
             self._add_need(_code_of(self._fold.tasks.shapes[task]), kind, outcome.summary)
         if self._files.get(kind) and kind not in self._told:
             self._told[kind] = None
-            self.notes.append(Note(Topic.PROJECT_FILES, f"{kind!r} ({self._files[kind]})", kind))
+            name = self._fold.mapped_name(task) or self._fold.tasks.names[task]
+            self.notes.append(Note(Topic.PROJECT_FILES, f"{name!r} ({self._files[kind]})", kind))
         return is_new
 
     def _pass_on(self, notes: tuple[Note, ...]) -> None:
