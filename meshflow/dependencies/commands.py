@@ -49,6 +49,9 @@ _FINDING_FILES = frozenset(
     )
 )
 """These follow names in code that is not read here."""
+_ARCHIVERS = frozenset(("tar", "unzip", "7z", "gzip", "gunzip", "pigz", "bzip2", "bunzip2", "xz", "unxz", "zstd"))
+"""These choose the names of their outputs, unless they print."""
+_PRINTS = frozenset(("-c", "-dc", "-cd", "--stdout"))
 _OUTPUT_OPTION = re.compile(r"-o|--?(?:out|dest|log)[\w-]*|of")
 
 _PROGRAM = re.compile(r"\w[\w.+-]*")
@@ -72,11 +75,6 @@ def is_interpreter(path: str) -> bool:
     """Whether this program is a shell or Python, which differ between hosts without any effect."""
     name = os.path.basename(path)
     return name in SHELLS or name.endswith(".py") or bool(_PYTHON.fullmatch(name))
-
-
-def finds_own_files(found: NamedFiles) -> bool:
-    """Whether a command may use files in its working directory that it does not name, as `find .` does."""
-    return found.names_start_folder or not _FINDING_FILES.isdisjoint(map(os.path.basename, found.programs))
 
 
 def parse_command(arguments: Sequence[str], folder: str, environment: Mapping[str, str]) -> NamedFiles:
@@ -127,6 +125,12 @@ def _outputs(program: str, arguments: Sequence[str]) -> Iterator[str]:
         option, sign, value = argument.partition("=")
         if _OUTPUT_OPTION.fullmatch(option):
             yield value if sign else following
+
+
+def _has_unnamed_files(program: str, arguments: Sequence[str]) -> bool:
+    if program in _FINDING_FILES or "." in arguments or "./" in arguments:
+        return True
+    return program in _ARCHIVERS and bool(arguments) and _PRINTS.isdisjoint(arguments)
 
 
 def _after_options(arguments: Sequence[str]) -> list[str]:
@@ -184,7 +188,7 @@ class _Reader:
             self.found.note(self.found.logs, rest)
             return
         self.found.note(self.found.outputs, _outputs(name, rest))
-        self.found.names_start_folder |= "." in rest or "./" in rest
+        self.found.has_unnamed_files |= _has_unnamed_files(name, rest)
         if program in (".", "source"):
             self._add_scripts(*[path for word in rest[:1] for path in _BELOW_SCRIPT.findall(word) or [word]])
         elif program:

@@ -363,7 +363,7 @@ def _record_scripts(recording: Recording, referenced: NamedFiles, words: Sequenc
         add_joined_paths(referenced, script, folder)
     texts = [text for word in words[1:] for text in _as_written(word)]
     inline_code = tuple([text for text in texts if _CODE.search(text)])
-    may_use_any_file = bool(scripts) or commands.finds_own_files(referenced)
+    may_use_any_file = bool(scripts) or referenced.has_unnamed_files
     if may_use_any_file or inline_code:
         arguments = [word for word in WORD.findall(" ".join(texts)) if word[0] != "-" and not word.endswith(SCRIPTS)]
         recording.script_uses[ScriptUse(folder, scripts, inline_code, tuple(arguments), may_use_any_file)] = None

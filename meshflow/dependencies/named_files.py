@@ -103,8 +103,8 @@ class NamedFiles:
     """Each Python with a package that it imports."""
     imports_anything: bool = False
     """Whether it starts a Python of which nobody can tell which modules it imports."""
-    names_start_folder: bool = False
-    """Whether a program gets `.` as an argument."""
+    has_unnamed_files: bool = False
+    """Whether a program may read or write files in its working directory that the command does not name."""
 
     def resolve(self, word: str) -> list[str]:
         """The paths for which a word may stand. Mere dots and slashes are rather signs than folders."""

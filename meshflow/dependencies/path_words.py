@@ -17,6 +17,7 @@ _WITH_QUOTED_PATHS = (".py", ".R", ".r", ".jl", ".m", ".pl", ".pm", ".rb", ".js"
 
 _JOIN = re.compile(r"""(["'][\w/ -]+)["']\)?\s*[/,]\s*f?["']""")
 """The gap between two parts of a path, as in `"data" / "x.csv"`."""
+_HOME = re.compile(r"""\bPath[.]home\(\)\s*/\s*f?(["'])|\bexpanduser\(["']~["']\)\s*,\s*f?(["'])""")
 _SUFFIX = re.compile(r"\.\]?([A-Za-z]\w*)\$?$")
 """The end of a name, also in a regular expression."""
 _PREFIX = re.compile(r"(?<![^/^])([^\W_][\w-]*?)(?:[*?[{%$]|(?<=[_-])$)")
@@ -58,7 +59,7 @@ class PathWords:
             self.prefixes.update(_PREFIX.findall(text))
             if suffix := _SUFFIX.search(text):
                 self.suffixes.add(f".{suffix[1]}")
-            if text.startswith(("/", "~/")) and text.strip("/").count("/"):
+            if text.startswith(("/", "~/", "../")) and text.strip("/").count("/"):
                 self.absolute.update(known.resolve(text))
 
 
@@ -98,6 +99,7 @@ def _without_unused(text: str, definition: re.Pattern[str], counts: Counter[str]
 
 
 def _strings_in(code: str) -> list[str]:
+    code = _HOME.sub(r"\1\2~/", code)
     join_count = 1
     while join_count:
         code, join_count = _JOIN.subn(r"\1/", code)

@@ -40,7 +40,10 @@ _HASHED_BYTES = 16 * 1024 * 1024
 _HASHED_OUTPUTS = 100
 _MAX_SETTINGS = 20
 _MAX_SETTINGS_BYTES = 32 * 1024
-_SETTINGS = (".yaml", ".yml", ".json", ".toml", ".ini", ".cfg", ".conf", ".env", ".Renviron", ".dcf", ".txt")
+_SETTINGS = (
+    *(".yaml", ".yml", ".json", ".toml", ".ini", ".cfg", ".conf", ".txt"),
+    *(".env", ".Renviron", ".Rprofile", ".dcf"),
+)
 _SHEETS = (".csv", ".tsv")
 _FURTHER_CODE = ("/Makefile", "/makefile", ".mk", ".sql")
 _NO_RESULT = re.compile(r"[/.](?:logs?|tmp|err)(?:/|$)")

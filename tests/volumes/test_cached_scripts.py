@@ -7,6 +7,8 @@ import sys
 import pytest
 
 import meshflow
+from meshflow.dependencies.path_words import words_of
+from meshflow.dependencies.recording import ScriptUse
 from tests.volumes.pipelines import ran
 from tests.volumes.test_implicit_inputs import notes, outputs, run
 from tests.volumes.test_project_scripts import completed, packed, write
@@ -300,3 +302,53 @@ def test_the_project_counts_for_its_script_that_starts_in_a_subfolder(client, to
     completed(run(client, top, f"ShellTask('s', '$python ../scripts/a.py', cwd='{top}/out', cache=True)()"))
     write(top, {"in/a.txt": "edited\n"})
     assert f"an earlier state of {top} (" in notes(run(client, top))
+
+
+@pytest.mark.parametrize(
+    ("command", "product"),
+    [("gzip -k in/a.txt", "in/a.txt.gz"), ("gunzip -k b.gz", "b"), ("tar xf c.tar", "other/a.txt")],
+)
+def test_the_removed_product_of_an_archiver_gives_a_note_and_remake_makes_it(client, top, command, product):
+    subprocess.run("echo b | gzip > b.gz && tar cf c.tar other && rm -r other", shell=True, check=True)
+    completed(run(client, top, cached(command)))
+    assert notes(run(client, top)) == "[]"
+    (top / product).unlink()
+    assert "kept results were made with" in notes(run(client, top))
+    completed(client.submit_packed(packed(top), remake=True))
+    assert (top / product).exists()
+
+
+def test_a_compressor_that_prints_needs_no_note(client, top):
+    completed(run(client, top, cached("gzip -c in/a.txt > out/o")))
+    write(top, {"other/a.txt": "edited"})
+    assert notes(run(client, top)) == "[]"
+
+
+BESIDE_THE_PROJECT = {
+    "settings": (
+        "$python a.py",
+        {"a.py": f"{HEAD}print(open(json.load(open('c.json'))[0] + '/a').read())", "c.json": '["../shared"]'},
+    ),
+    "default": ("bash a.sh", {"a.sh": 'D=${DATA_DIR:-../shared}\ncat "$D/a"'}),
+    "profile": ("Rscript a.R", {"a.R": 'cat(readLines(file.path(DATA, "a")))', ".Rprofile": 'DATA <- "../shared"\n'}),
+}
+
+
+@pytest.mark.parametrize("case", BESIDE_THE_PROJECT)
+def test_a_folder_beside_the_project_is_named(client, top, case):
+    command, files = BESIDE_THE_PROJECT[case]
+    if case == "profile" and shutil.which("Rscript") is None:
+        pytest.skip("Rscript is not installed")
+    write(top, files)
+    write(top.parent, {"shared/a": "1\n"})
+    completed(run(client, top, cached(f"{command} > out/o")))
+    assert notes(run(client, top)) == "[]"
+    write(top.parent, {"shared/a": "edited\n"})
+    assert f"{top.parent}/shared/ {MAY_READ}" in notes(run(client, top))
+
+
+@pytest.mark.parametrize("code", ["Path.home() / 'mydata' / name", "os.path.join(os.path.expanduser('~'), 'mydata')"])
+def test_a_folder_in_the_home_folder_is_a_word(tmp_path, monkeypatch, code):
+    monkeypatch.setenv("HOME", str(tmp_path))
+    use = ScriptUse("/study", scripts=(), inline_code=(code,), arguments=(), may_use_any_file=False)
+    assert f"{tmp_path}/mydata" in words_of(use, (), (), ["/study"]).absolute
