@@ -18,6 +18,7 @@ _WITH_QUOTED_PATHS = (".py", ".R", ".r", ".jl", ".m", ".pl", ".pm", ".rb", ".js"
 _JOIN = re.compile(r"""(["'][\w/ -]+)["']\)?\s*[/,]\s*f?["']""")
 """The gap between two parts of a path, as in `"data" / "x.csv"`."""
 _HOME = re.compile(r"""\bPath[.]home\(\)\s*/\s*f?(["'])|\bexpanduser\(["']~["']\)\s*,\s*f?(["'])""")
+"""The home folder before the next part of a path, with the quote that begins this part."""
 _SUFFIX = re.compile(r"\.\]?([A-Za-z]\w*)\$?$")
 """The end of a name, also in a regular expression."""
 _PREFIX = re.compile(r"(?<![^/^])([^\W_][\w-]*?)(?:[*?[{%$]|(?<=[_-])$)")

@@ -60,7 +60,7 @@ class ScriptUse(NamedTuple):
     arguments: tuple[str, ...]
     """The words that may tell its row from others."""
     may_use_any_file: bool
-    """Whether it runs code that the command does not contain (`whole_folder.py`)."""
+    """Whether the state of its whole folder counts (`whole_folder.py`)."""
     values: tuple[str, ...] = ()
     """Further texts that may be parts of paths."""
 
