@@ -77,6 +77,11 @@ def test_a_half_broken_host_harms_nobody_else(fault: str, seeds: range) -> None:
         play(Scenario(seed, trouble=fault))
 
 
+@pytest.mark.parametrize("seed", [54, 80])
+def test_a_value_that_is_held_for_its_order_is_no_standstill(seed: int) -> None:
+    play(Scenario(seed, trouble="no-store"))
+
+
 @pytest.mark.parametrize("seed", [32, 57])
 def test_owners_that_are_cut_off_cost_a_task_no_losses(seed: int) -> None:
     play(Scenario(seed, trouble="partitions", streams=True, callers=0))

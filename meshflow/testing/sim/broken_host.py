@@ -2,7 +2,8 @@
 
 1. All runs end, and pass the other checks, while the fault lasts.
 2. No task starts twice unless the broken host has had a part in it.
-3. While runs are open, no more than `STANDSTILL_S` pass in which no task runs on a healthy host or ends.
+3. While runs are open, no more than `STANDSTILL_S` pass in which no task runs on a healthy host or ends. Only a wait
+   whose value is held for the order of values may take `HELD_VALUE_S`, as it does without a fault.
 4. A node that others cannot reach claims no run, once it has had the time to notice.
 5. A healthy node loses no run.
 6. The status of the healthy nodes names the host.
@@ -11,11 +12,11 @@
 import math
 import random
 
-from meshflow.ids import RunId
+from meshflow.ids import RunId, workflow_of
 from meshflow.protocol.events import RunClaimed, RunLost
 from meshflow.protocol.outcomes import Cause, ErrorInfo, ErrorKind, Outcome
 from meshflow.protocol.records import State
-from meshflow.testing.sim.cluster import Cluster
+from meshflow.testing.sim.cluster import HELD_VALUE_S, Cluster
 from meshflow.testing.sim.programs import Options, Program, define, workflow
 from meshflow.testing.sim.violation import require
 from meshflow.testing.sim.world import Execution
@@ -24,6 +25,7 @@ STANDSTILL_S = 15.0
 BREAKS_WITHIN_S = 3.0
 
 _END_S = 240.0
+_LOOK_S = 1.0
 _NOTICE_S = 5.0
 _SLOWNESS, _LAG_S = 5.0, 0.2
 
@@ -50,6 +52,8 @@ class BrokenHost:
         self._broken_at = 0.0
         self._is_named = False
         self._runs: list[RunId] = []
+        self._holds: list[tuple[float, RunId]] = []
+        """Each time at which a run was seen to hold a value."""
 
     def run(self, run_count: int) -> None:
         """Submit runs before and after the fault begins, wait for their ends, and check the promises.
@@ -64,7 +68,8 @@ class BrokenHost:
         self._broken_at = cluster.now
         self._break()
         while cluster.now < self._broken_at + _END_S and not self._is_over(run_count):
-            cluster.run(1.0)
+            cluster.run(_LOOK_S)
+            self._holds += [(cluster.now, run) for run in sorted(cluster.runs_that_hold_values())]
             cluster.nodes[self._victim].report_store_waits()
             self._is_named |= self._names_victim()
         require(self._is_over(run_count), f"{self._fault}: the runs have not ended after {_END_S:g} s")
@@ -151,9 +156,15 @@ class BrokenHost:
         busy_until = 0.0
         for each in sorted(useful, key=lambda each: each.started_at):
             waited_s = each.started_at - max(busy_until, self._broken_at)
-            require(waited_s <= STANDSTILL_S, f"{self._fault}: nothing has moved for {waited_s:.1f} s before {each}")
+            limit_s = HELD_VALUE_S + _LOOK_S if self._was_held(each) else STANDSTILL_S
+            require(waited_s <= limit_s, f"{self._fault}: nothing has moved for {waited_s:.1f} s before {each}")
             worked_until = None if each.is_caller else each.ended_at  # A caller mostly waits.
             busy_until = max(busy_until, worked_until or each.started_at)
+
+    def _was_held(self, execution: Execution) -> bool:
+        own_run = workflow_of(execution.attempt.run)
+        times = (at for at, run in self._holds if run == own_run)
+        return execution.wait is not None and any(0 <= execution.started_at - at <= 2 * _LOOK_S for at in times)
 
     def _check_owners(self) -> None:
         noticed_at = self._broken_at + (0.0 if self._fault == "deaf-newcomer" else _NOTICE_S)

@@ -43,6 +43,9 @@ _CLIENT = NodeId("c11e47c11e47c11e")
 WALL_OFFSET_S = 1_700_000_000.0
 """The wall-clock time at the beginning of virtual time."""
 
+HELD_VALUE_S = 60.0
+"""A run may take so much longer if its owner holds a value for one of its callers (`core/owner/value_order.py`)."""
+
 _RESEND_S = 0.1
 """The seconds after which a client repeats a request."""
 

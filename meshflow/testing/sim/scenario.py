@@ -14,7 +14,7 @@ from meshflow.store.base import Store
 from meshflow.testing.sim.broken_host import BLOCKING_FAULTS, BREAKS_WITHIN_S, FAULTS, BrokenHost
 from meshflow.testing.sim.call_scripts import calling_workflow
 from meshflow.testing.sim.checks import are_views_equal, check_all, check_quiet, check_shelves, check_views
-from meshflow.testing.sim.cluster import Cluster
+from meshflow.testing.sim.cluster import HELD_VALUE_S, Cluster
 from meshflow.testing.sim.faults import FAULT_PROFILES, Faults
 from meshflow.testing.sim.sender import Sender
 from meshflow.testing.sim.sequences import SEQUENCE, FaultSequence, beginnings_s, random_steps
@@ -25,9 +25,6 @@ TROUBLES = (*FAULT_PROFILES, *FAULTS, SEQUENCE)
 
 FINAL_S = 30.0
 """The seconds within which all runs must end after the end of all faults."""
-
-HELD_VALUE_S = 60.0
-"""A run may take so much longer if its owner holds a value for one of its callers (`core/owner/value_order.py`)."""
 
 VIEWS_S = 30.0
 """The seconds within which all views must be equal after the end of all faults."""
