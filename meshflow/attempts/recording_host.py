@@ -72,6 +72,7 @@ class RecordingHost(Host, frozen=False, kw_only=True):
         has_input = job.inputs or (isinstance(job, TaskJob) and job.initial is not None)
         has_files = task.has_files
         observer.record_values(task.reachable_values(data if has_input else ()), is_staged=has_files)
+        observer.recording.is_row = isinstance(job, InstanceJob)
         trace = observer.trace() if task._is_traced(job.directives) else None
         self.is_staged = has_files
         self.begin(attempt)

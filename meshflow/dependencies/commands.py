@@ -49,8 +49,9 @@ _FINDING_FILES = frozenset(
     )
 )
 """These follow names in code that is not read here."""
-_ARCHIVERS = frozenset(("tar", "unzip", "7z", "gzip", "gunzip", "pigz", "bzip2", "bunzip2", "xz", "unxz", "zstd"))
-"""These choose the names of their outputs, unless they print."""
+_ARCHIVERS = frozenset(("tar", "unzip", "7z"))
+_COMPRESSORS = frozenset(("gzip", "gunzip", "pigz", "bzip2", "bunzip2", "xz", "unxz", "zstd"))
+"""Both choose the names of their outputs, unless a compressor prints."""
 _PRINTS = frozenset(("-c", "-dc", "-cd", "--stdout"))
 _OUTPUT_OPTION = re.compile(r"-o|--?(?:out|dest|log)[\w-]*|of")
 
@@ -105,7 +106,7 @@ def _program(word: str, search_path: str, _second: int) -> _Program:
         if os.access(path, os.X_OK) and is_file(path):
             if path[0] != "/":
                 return _Program(path, shadows, False)
-            return _Program(absolute_path(path), shadows, not _is_own(path) and not read_text(path))
+            return _Program(absolute_path(path), shadows, not is_own(path) and not read_text(path))
         if path[0] == "/" and _PROGRAM.fullmatch(word) and dependency_name(path) and not states.status_of(path):
             shadows.append(os.path.normpath(path))
     return _Program(word, shadows, False)
@@ -130,7 +131,7 @@ def _outputs(program: str, arguments: Sequence[str]) -> Iterator[str]:
 def _has_unnamed_files(program: str, arguments: Sequence[str]) -> bool:
     if program in _FINDING_FILES or "." in arguments or "./" in arguments:
         return True
-    return program in _ARCHIVERS and bool(arguments) and _PRINTS.isdisjoint(arguments)
+    return bool(arguments) and (program in _ARCHIVERS or (program in _COMPRESSORS and _PRINTS.isdisjoint(arguments)))
 
 
 def _after_options(arguments: Sequence[str]) -> list[str]:
@@ -155,7 +156,8 @@ def _has_script_name(path: str) -> bool:
     return path.endswith(SCRIPTS) or path.lower().endswith(("makefile", "snakefile"))
 
 
-def _is_own(path: str) -> bool:
+def is_own(path: str) -> bool:
+    """Whether it is a file of the user, or a step's copy of one."""
     return bool(dependency_name(path)) or WORKING_FOLDER in path
 
 
@@ -260,7 +262,7 @@ class _Reader:
         for path in [program.path] if program.is_binary else self.found.files(program.path):
             if _PYTHON.fullmatch(path.rpartition("/")[2]):
                 self._python = path
-            if not self._script or _is_own(self._script):
+            if not self._script or is_own(self._script):
                 self.found.programs[path] = None
             if program.is_binary:
                 self.found.code[path] = None
@@ -310,7 +312,7 @@ class _Reader:
             is_pattern = is_shell and len(word) > _MAX_CASE_PATTERN and word[0] not in "$[" and glob.has_magic(word)
             if is_pattern or _PATTERN.fullmatch(pattern):
                 if self.found.outputs.keys().isdisjoint(self.found.resolve(word)):
-                    self.found.note_pattern(pattern)
+                    self.found.note_pattern(pattern, is_computed=not glob.has_magic(word))
             elif is_shell or "." in word.strip(".") or "/" in word.strip("/") or self.found.files(word):
                 self._add_path(word)
                 below = word.partition("/")[2]
@@ -375,7 +377,7 @@ class _Reader:
     # --- Python ---
 
     def _add_roots(self, words: Sequence[str]) -> None:
-        self._roots.update((path, None) for word in words for path in self.found.folders_of(word) if _is_own(path))
+        self._roots.update((path, None) for word in words for path in self.found.folders_of(word) if is_own(path))
 
     def _add_python(self, arguments: Sequence[str]) -> None:
         """Add what Python runs with these arguments. After `-`, they are the cells of a notebook."""

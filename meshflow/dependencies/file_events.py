@@ -20,7 +20,7 @@ from typing import Any
 
 from meshflow.dependencies import commands, frames, modules, states
 from meshflow.dependencies.deferred_paths import PathsByFolder, possibly_existing
-from meshflow.dependencies.named_files import SCRIPTS, WORD, NamedFiles
+from meshflow.dependencies.named_files import SCRIPTS, SETTINGS, WORD, NamedFiles
 from meshflow.dependencies.paths import WORKING_FOLDER, CodeVersion, absolute_path, dependency_name, possible_paths
 from meshflow.dependencies.recording import REFERENCED, Recording, ScriptUse
 from meshflow.dependencies.tracing import is_launcher, variables_of
@@ -333,8 +333,9 @@ def record_command(recording: Recording, words: Sequence[str], folder: str, envi
 def _record_command(recording: Recording, words: Sequence[str], folder: str, environment: Any) -> None:
     absolute = os.path.normpath(folder) if folder[:1] == "/" and "/.." not in folder else absolute_path(folder)
     referenced = commands.parse_command(words, absolute, environment)
-    if WORKING_FOLDER not in absolute:  # A step has got the files of its scripts as inputs.
-        _record_scripts(recording, referenced, words, absolute)
+    is_step = WORKING_FOLDER in absolute  # A step has got the files of its scripts as inputs.
+    if is_step or not _record_scripts(recording, referenced, words, absolute):
+        _record_configured_paths(recording, referenced, words)
     recording.add_command(referenced, absolute)
     recording.add_versions(referenced, environment)
     if recording.is_traced and referenced.code:
@@ -355,7 +356,8 @@ def _record_command(recording: Recording, words: Sequence[str], folder: str, env
         recording.events.extend(modules.snapshot_modules(CodeVersion.active()))
 
 
-def _record_scripts(recording: Recording, referenced: NamedFiles, words: Sequence[str], folder: str) -> None:
+def _record_scripts(recording: Recording, referenced: NamedFiles, words: Sequence[str], folder: str) -> bool:
+    """Returns whether the command has any code that may compute paths."""
     scripts = tuple([path for path in referenced.code if dependency_name(path).startswith("/")])
     for script in [path for path in scripts if path.endswith(_WITH_JOINED_PATHS)]:
         from meshflow.dependencies.joined_paths import add_joined_paths  # Few commands need it.
@@ -364,9 +366,26 @@ def _record_scripts(recording: Recording, referenced: NamedFiles, words: Sequenc
     texts = [text for word in words[1:] for text in _as_written(word)]
     inline_code = tuple([text for text in texts if _CODE.search(text)])
     may_use_any_file = bool(scripts) or referenced.has_unnamed_files
-    if may_use_any_file or inline_code:
-        arguments = [word for word in WORD.findall(" ".join(texts)) if word[0] != "-" and not word.endswith(SCRIPTS)]
-        recording.script_uses[ScriptUse(folder, scripts, inline_code, tuple(arguments), may_use_any_file)] = None
+    if not (may_use_any_file or inline_code):
+        return False
+    arguments = [word for word in WORD.findall(" ".join(texts)) if word[0] != "-" and not word.endswith(SCRIPTS)]
+    recording.script_uses[ScriptUse(folder, scripts, inline_code, tuple(arguments), may_use_any_file)] = None
+    if recording.is_row:
+        from meshflow.dependencies.row_files import narrow_to_row  # Few commands need it.
+
+        recording.possible_paths |= dict.fromkeys(narrow_to_row(referenced, arguments))
+    return True
+
+
+def _record_configured_paths(recording: Recording, referenced: NamedFiles, words: Sequence[str]) -> None:
+    scripts = [path for path in referenced.code if commands.is_own(path)]
+    settings = [path for path in referenced.paths if path.endswith(SETTINGS) and commands.is_own(path)]
+    if scripts or settings:
+        from meshflow.dependencies.configured_paths import paths_of  # Few commands need it.
+
+        inline_code = [text for word in words[1:] for text in _as_written(word) if _CODE.search(text)]
+        found = paths_of(referenced, scripts, inline_code, settings, recording.declared_files)
+        recording.possible_paths |= dict.fromkeys(found)
 
 
 def _as_written(word: str) -> list[str]:

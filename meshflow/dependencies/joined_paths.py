@@ -17,6 +17,8 @@ LEVELS = 2
 class _Paths(NamedTuple):
     read: list[str]
     patterns: list[str]
+    computed: set[str]
+    """Those of the `patterns` that it does not search."""
     listed: list[str]
     written: list[str]
 
@@ -26,12 +28,14 @@ def add_joined_paths(found: NamedFiles, script: str, folder: str) -> None:
     parents = PurePath(script).parents
     top = folder if script.startswith(f"{folder}/") else str(parents[min(LEVELS, len(parents) - 1)])
     paths = _paths_in(read_text(script), os.path.relpath(script, top))
-    located = NamedFiles({**found.folders, top: None}, paths=found.paths, patterns=found.patterns)
+    located = NamedFiles(
+        {**found.folders, top: None}, paths=found.paths, patterns=found.patterns, computed=found.computed
+    )
     located.note(found.paths, [path for path in paths.read if located.files(path)])
     located.note(found.paths, [*paths.listed, *paths.written])
     located.note(found.outputs, paths.written)
     for pattern in paths.patterns:
-        located.note_pattern(pattern)
+        located.note_pattern(pattern, is_computed=pattern in paths.computed)
 
 
 @lru_cache(maxsize=64)
@@ -48,6 +52,7 @@ def _paths_in(text: str, key: str) -> _Paths:
     return _Paths(
         read=sorted(name for name in mentions.names - changed if "/" in name),
         patterns=sorted(text for text in patterns - changed if "." in text.rpartition("/")[2]),
+        computed=mentions.guesses - mentions.patterns,
         listed=sorted(tree for tree in searches if "*" not in tree),
         written=sorted(path for path in history.replaced if "/" in path and path in mentions.names),
     )

@@ -21,6 +21,11 @@ SCRIPTS = (
     *(".rb", ".js", ".awk", ".mk", ".ipynb", ".gp", ".tcl"),
 )
 
+SETTINGS = (
+    *(".yaml", ".yml", ".json", ".toml", ".ini", ".cfg", ".conf", ".txt"),
+    *(".env", ".Renviron", ".Rprofile", ".dcf"),
+)
+
 WORD = re.compile(r"""[^\s"'`;&|()<>=,:{}\\]+""")
 """A word in a text of unknown syntax."""
 
@@ -35,6 +40,11 @@ _ABSOLUTE = re.compile(r"/(?<![\w./]/)[\w.]")
 def is_file(path: str) -> bool:
     """Whether there is something at this path, and no folder."""
     return states.kind_of(states.status_of(path)) == FILE
+
+
+def has_absolute_path(text: str) -> bool:
+    """A quick test, which also holds for `~/name`."""
+    return "/" in text and bool(_ABSOLUTE.search(text))
 
 
 def read_text(path: str) -> str:
@@ -89,6 +99,8 @@ class NamedFiles:
     absolute: dict[str, None] = field(default_factory=dict)
     """Those of `paths` that it spells out, so that their absence counts too."""
     patterns: dict[str, None] = field(default_factory=dict)
+    computed: dict[str, None] = field(default_factory=dict)
+    """Those of the `patterns` whose stars stand for values, so that it may use only some of their files."""
     outputs: dict[str, None] = field(default_factory=dict)
     """Paths of which the command shows that it writes them."""
     logs: dict[str, None] = field(default_factory=dict)
@@ -133,19 +145,25 @@ class NamedFiles:
         for word in words:
             kind.update(dict.fromkeys(self.resolve(word)))
 
-    def note_pattern(self, pattern: str) -> None:
+    def note_pattern(self, pattern: str, *, is_computed: bool = False) -> None:
         """Add a pattern. The folders in which it is searched are none."""
         if pattern[0] in "/~":
-            self.note(self.patterns, [pattern])
-            return
-        for folder in self.folders:
-            self.patterns |= dict.fromkeys(possible_paths(f"{glob.escape(folder.rstrip('/'))}/{pattern}"))
+            paths = self.resolve(pattern)
+        else:
+            starts = [glob.escape(folder.rstrip("/")) for folder in self.folders]
+            paths = [path for start in starts for path in possible_paths(f"{start}/{pattern}")]
+        for path in paths:
+            if not is_computed:
+                self.computed.pop(path, None)
+            elif path not in self.patterns:
+                self.computed[path] = None
+            self.patterns[path] = None
 
     def add_related(self) -> None:
         """Add the files in lists, and those whose names only add suffixes to a path, as those of indexes do."""
         for path in [path for path in self.paths if path.endswith(_LISTS) and WORKING_FOLDER in path]:
             text = _read(path)  # No other step has this path, so it is not kept.
-            if "/" in text and _ABSOLUTE.search(text):
+            if has_absolute_path(text):
                 self._add_listed([word for word in WORD.findall(text) if word[0] == "/"])
         followed = [*islice(filter(dependency_name, self.paths), _MAX_FOLLOWED)]
         if not followed:

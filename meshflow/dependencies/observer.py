@@ -292,7 +292,7 @@ class Observer:
             from meshflow.dependencies import queries  # Few tasks need it.
 
             recording.script_uses[queries.use_of(self._functions, self._values)] = None
-        if kept and recording.script_uses:
+        if kept and (recording.script_uses or recording.possible_paths):
             from meshflow.dependencies import possible_inputs  # Only cached scripts need it.
 
             recording.events += possible_inputs.dependencies_of(recording, self._run)

@@ -6,11 +6,15 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import groupby, islice
 
+from meshflow.dependencies import states
 from meshflow.dependencies.commands import _QUOTED
 from meshflow.dependencies.named_files import WORD, NamedFiles, read_text
 from meshflow.dependencies.recording import ScriptUse
 from meshflow.dependencies.scripts import _COMMENT
 
+MAX_SETTINGS = 20
+
+_MAX_SETTINGS_BYTES = 32 * 1024
 _MAX_WORDS = 5000
 _WITH_QUOTED_PATHS = (".py", ".R", ".r", ".jl", ".m", ".pl", ".pm", ".rb", ".js", ".sql")
 """In shells, makefiles and settings, any word may be a path."""
@@ -83,6 +87,17 @@ def words_of(use: ScriptUse, settings: Sequence[str], sheets: Sequence[str], sta
     code = [*map(files.__getitem__, use.scripts), *use.inline_code]
     found.searches_start = any(map(_searches_start, code))
     return found
+
+
+def is_small(path: str) -> bool:
+    """Whether this file exists, and may be one with settings rather than data."""
+    found = states.status_of(path)
+    return found is not None and found.st_size <= _MAX_SETTINGS_BYTES
+
+
+def names_home(code: str) -> bool:
+    """Whether it joins a path to the home folder."""
+    return ("home()" in code or "expanduser" in code) and bool(_HOME.search(code))
 
 
 def _searches_start(code: str) -> bool:

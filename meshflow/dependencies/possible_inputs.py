@@ -17,8 +17,8 @@ from pathlib import PurePath
 
 from meshflow.dependencies import states, whole_folder
 from meshflow.dependencies.joined_paths import LEVELS
-from meshflow.dependencies.named_files import SCRIPTS, names_in
-from meshflow.dependencies.path_words import words_of
+from meshflow.dependencies.named_files import SCRIPTS, SETTINGS, names_in
+from meshflow.dependencies.path_words import MAX_SETTINGS, is_small, words_of
 from meshflow.dependencies.paths import dependency_name
 from meshflow.dependencies.recording import Recording, ScriptUse
 from meshflow.hashes import blake2b
@@ -38,12 +38,6 @@ _SHARED_S = 2.0
 _HASHED_BYTES = 16 * 1024 * 1024
 """After so much, files are known by their size and time."""
 _HASHED_OUTPUTS = 100
-_MAX_SETTINGS = 20
-_MAX_SETTINGS_BYTES = 32 * 1024
-_SETTINGS = (
-    *(".yaml", ".yml", ".json", ".toml", ".ini", ".cfg", ".conf", ".txt"),
-    *(".env", ".Renviron", ".Rprofile", ".dcf"),
-)
 _SHEETS = (".csv", ".tsv")
 _FURTHER_CODE = ("/Makefile", "/makefile", ".mk", ".sql")
 _NO_RESULT = re.compile(r"[/.](?:logs?|tmp|err)(?:/|$)")
@@ -55,7 +49,7 @@ class _Search:
     def __init__(self, use: ScriptUse, recording: Recording, run: str) -> None:
         known = recording.known_files
         code = [path for path in known if path.endswith(_FURTHER_CODE) and path not in use.scripts]
-        use = use._replace(scripts=(*use.scripts, *code[:_MAX_SETTINGS]))
+        use = use._replace(scripts=(*use.scripts, *code[:MAX_SETTINGS]))
         self._use = use
         self._known = {*known}
         self._row_words = {os.path.basename(word).partition(".")[0] for word in use.arguments} - {""}
@@ -63,11 +57,11 @@ class _Search:
         self._sharers = run, use.scripts or use.inline_code, time.monotonic() // _SHARED_S
         self._states = _shared_states(self._sharers)
         self._starts = _start_folders(use)
-        self._words = words_of(use, self._small_files(_SETTINGS), self._small_files(_SHEETS), self._starts)
+        self._words = words_of(use, self._small_files(SETTINGS), self._small_files(_SHEETS), self._starts)
 
     def _small_files(self, suffixes: tuple[str, ...]) -> list[str]:
         paths = sorted(path for path in self._known if path.endswith(suffixes))
-        return [*islice(filter(_is_small, dict.fromkeys([*self._of_row(paths), *paths])), _MAX_SETTINGS)]
+        return [*islice(filter(is_small, dict.fromkeys([*self._of_row(paths), *paths])), MAX_SETTINGS)]
 
     def dependencies(self) -> Iterator[Dependency]:
         if self._use.may_use_any_file:
@@ -154,7 +148,21 @@ def _shared_states(_sharers: object) -> dict[tuple[str, str], str]:
 
 def dependencies_of(recording: Recording, run: str) -> list[Dependency]:
     """The versions and outputs for an attempt whose commands have ended."""
-    return [each for use in recording.script_uses for each in _Search(use, recording, run).dependencies()]
+    of_scripts = [each for use in recording.script_uses for each in _Search(use, recording, run).dependencies()]
+    period = run, time.monotonic() // _SHARED_S
+    return [*of_scripts, *(each for path in recording.possible_paths for each in _versions_of(path, period))]
+
+
+@lru_cache(maxsize=64)
+def _versions_of(path: str, _sharers: object) -> list[Dependency]:
+    """For a file, or for all files below a folder."""
+    if _is_data_file(path):
+        folder, ending = os.path.split(path)
+    elif _is_data_folder(path) and not _NO_RESULT.search(f"/{os.path.basename(path)}"):
+        folder, ending = path, _ALL
+    else:
+        return []
+    return [Dependency(Kind.PACKAGE, folder, _digest_of(_files_in(folder, ending)), POSSIBLE_INPUTS + ending)]
 
 
 def state_of(folder: str, detail: str) -> str:
@@ -194,17 +202,12 @@ def _is_data_folder(path: str) -> bool:
     if os.path.basename(path).startswith((".", "__")) or not dependency_name(path).startswith("/"):
         return False
     is_folder = states.kind_of(states.status_of(path)) == FOLDER
-    return is_folder and not whole_folder.is_environment(path)
+    return is_folder and not states.is_environment(path)
 
 
 def _is_data_file(path: str) -> bool:
     found = states.status_of(path) if _has_data_name(path) and dependency_name(path).startswith("/") else None
     return states.kind_of(found) == FILE
-
-
-def _is_small(path: str) -> bool:
-    found = states.status_of(path)
-    return found is not None and found.st_size <= _MAX_SETTINGS_BYTES
 
 
 def _has_data_name(path: str) -> bool:

@@ -65,6 +65,17 @@ class ScriptUse(NamedTuple):
     """Further texts that may be parts of paths."""
 
 
+class DeclaredFiles(NamedTuple):
+    """What the running step has declared (`configured_paths.py`)."""
+
+    top: str = ""
+    """The folder of its volume; empty: it is no folder."""
+    keys: Sequence[object] = ()
+    """Its inputs and outputs."""
+    output_prefixes: Sequence[str] = ()
+    """The fixed starts of the outputs of all steps in its workflow."""
+
+
 class Recording:
     """What one attempt has done so far. Paths are absolute."""
 
@@ -80,6 +91,11 @@ class Recording:
         self.scripts: dict[str, Dependency] = {}
         """The submitted scripts, by the paths on this host for which they stand."""
         self.script_uses: dict[ScriptUse, None] = {}
+        self.is_row = False
+        """Whether it is an instance of a map."""
+        self.declared_files = DeclaredFiles()
+        self.possible_paths: dict[str, None] = {}
+        """Further files and folders that its commands may use (`possible_inputs.py`)."""
         self.has_known_modules = False
         """Whether its programs are known to import only the modules that they name."""
         self.named_paths: list[str] = []

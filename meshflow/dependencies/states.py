@@ -154,6 +154,11 @@ def is_folder(entry: os.DirEntry[str]) -> bool:
         return False
 
 
+def is_environment(folder: str) -> bool:
+    """Whether it holds installed packages, which have versions of their own."""
+    return any(status_of(f"{folder}/{mark}") for mark in ("pyvenv.cfg", "conda-meta"))
+
+
 def walk(path: str) -> Iterator[os.DirEntry[str]]:
     """All entries below a folder, except those in hidden folders."""
     for entry in entries_of(path):

@@ -20,7 +20,6 @@ from meshflow.protocol.dependencies import DIGITS, WHOLE_FOLDER, Dependency, Kin
 _MAX_ENTRIES = 20_000
 _TOO_LARGE = "?"
 """The start of the random state of a folder with more entries."""
-_ENVIRONMENT_MARKS = ("pyvenv.cfg", "conda-meta")
 _ADVICE = (
     "their code may use any file there, even a later output; inputs= and outputs= end this note, "
     "and so does --trace for commands"
@@ -56,17 +55,12 @@ def change_of(old: Dependency) -> str:
     return f"an earlier state of {old.name} ({_ADVICE})"
 
 
-def is_environment(folder: str) -> bool:
-    """Whether it holds installed packages, which have versions of their own."""
-    return any(states.status_of(f"{folder}/{mark}") for mark in _ENVIRONMENT_MARKS)
-
-
 def _paths_below(folder: str, *, follows_links: bool = True) -> Iterator[str]:
     """Data is often linked into a project. Further links there are not followed, because they may form a cycle."""
     for entry in states.entries_of(folder):
         if not states.is_folder(entry):
             yield entry.path
-        elif not entry.name.startswith(".") and not is_environment(entry.path):
+        elif not entry.name.startswith(".") and not states.is_environment(entry.path):
             yield entry.path
             if follows_links or not entry.is_symlink():
                 yield from _paths_below(entry.path, follows_links=follows_links and not entry.is_symlink())

@@ -2,11 +2,13 @@
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
-from functools import partial
+from functools import lru_cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, TypeVar
 
 from meshflow.config.spelling import unspelled
+from meshflow.dependencies.observer import observer
+from meshflow.dependencies.recording import DeclaredFiles
 from meshflow.errors import UsageError
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.task_data import MultiTaskData, TaskData
@@ -381,6 +383,11 @@ class StagedStep(CallableStep):
             staging.may_repeat = may_repeat
         staging.owned = self._owned_trees(files)
         staging.find_implicit = self._implicit_search(files, data, store)
+        observer.recording.declared_files = DeclaredFiles(
+            top=folder_of(self._volume) or "",
+            keys=[*files.inputs, *files.outputs],
+            output_prefixes=_prefixes_of(self._project_outputs or ()),
+        )
         environments = self._used_environments
         with (
             staging.folder(files.inputs, files.outputs, report, scripts) as folder,
@@ -407,3 +414,8 @@ class StagedStep(CallableStep):
             return []
         with lookup_watch.unwatched():
             return linked_folders(staged)
+
+
+@lru_cache(maxsize=4)
+def _prefixes_of(patterns: tuple[str, ...]) -> list[str]:
+    return [Pattern(text).literals[0] for text in patterns]

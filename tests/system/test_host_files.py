@@ -1,6 +1,7 @@
 """Absolute paths that lead to the own disk of another host: a copy of the project, a folder beside it, or any other."""
 
 import importlib.util
+import json
 import os
 
 import pytest
@@ -261,6 +262,19 @@ def test_a_step_that_reads_beside_the_project_moves(project, form, code, copy): 
     assert run_step(project, code, form=form, copy=copy) == "new"
     assert MOVED in project.said
     assert CHANGED not in project.said
+
+
+@pytest.mark.parametrize("folder", ["tables", "../tables"])
+def test_a_step_whose_settings_name_a_folder_moves(project, folder):  # noqa: F811
+    script = "import json, pathlib\nfor path in pathlib.Path(json.load(open('c.json'))['folder']).iterdir():\n"
+    files = {"s.py": script + "    print(path.read_text(), end='')"}
+    files["c.json"] = json.dumps({"folder": os.path.normpath(f"{project.path}/{folder}")})
+    source = STEP.format(code="", queue="task", is_script=True, inputs=["c.json"])
+    project.create(source, files | {f"{folder}/t": "new"})
+    project.create(source, files | {f"{folder}/t": "old"}, host="other")
+    project.submit(first_on_other=["step"])
+    assert project.files()["project/out"] == b"new"
+    assert f"'step' ({folder})" in project.said
 
 
 @pytest.mark.parametrize("folder", ["store", "new", "project/figs"])

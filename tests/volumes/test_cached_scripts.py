@@ -1,5 +1,6 @@
 """A cached command without declared files repeats after a change of what its script reads, or the run says so."""
 
+import os
 import shutil
 import subprocess
 import sys
@@ -352,3 +353,66 @@ def test_a_folder_in_the_home_folder_is_a_word(tmp_path, monkeypatch, code):
     monkeypatch.setenv("HOME", str(tmp_path))
     use = ScriptUse("/study", scripts=(), inline_code=(code,), arguments=(), may_use_any_file=False)
     assert f"{tmp_path}/mydata" in words_of(use, (), (), ["/study"]).absolute
+
+
+def test_a_new_folder_that_a_loop_of_the_shell_finds_repeats_the_command(client, top):
+    write(top, {"scripts/a.sh": "for d in sub-*; do cat $d/x; done", "sub-1/x": "1"})
+    completed(run(client, top, cached("bash scripts/a.sh > out/o")))
+    write(top, {"sub-2/x": "2"})
+    completed(run(client, top))
+    assert outputs(top) == {"o": b"12"}
+
+
+ROW_SCRIPTS = {
+    "a.sh": 'D=in\ncat "$D/$1.csv" in/$(echo s2).csv > "out/$1.txt"',
+    "b.sh": "cat in/$1.csv in/$(echo s2).csv > out/$1.txt",
+    "a.py": HEAD + "Path(f'out/{sys.argv[1]}.txt').write_text(open(f'in/{sys.argv[1]}.csv').read() + '2')",
+}
+
+
+@pytest.mark.parametrize("name", ROW_SCRIPTS)
+def test_a_row_that_computes_one_of_many_names_repeats_only_for_its_own_file(client, top, name):
+    write(top, {f"scripts/{name}": ROW_SCRIPTS[name], **{f"in/s{n}.csv": str(n) for n in range(300)}})
+    program = "bash" if name.endswith(".sh") else "$python"
+    line = f"ShellTask('s', '{program} scripts/{name} $s', cache=True).map([{{'s': 's0'}}, {{'s': 's1'}}])"
+    completed(run(client, top, line))
+    other_row = (top / "out/s0.txt").stat().st_mtime_ns
+    write(top, {"in/s1.csv": "edited"})
+    assert f"{top}" in notes(run(client, top))
+    assert (top / "out/s1.txt").read_text() == "edited2"
+    assert (top / "out/s0.txt").stat().st_mtime_ns == other_row
+
+
+def test_the_other_files_of_such_a_row_are_named_also_outside_the_project(client, top):
+    raw = top.parent / "disk/raw"
+    write(raw, {f"s{n}.csv": str(n) for n in range(300)})
+    write(top, {"scripts/a.sh": f"cat {raw}/$1.csv {raw}/$(echo s9).csv"})
+    completed(run(client, top, "ShellTask('s', 'bash scripts/a.sh $s > out/o', cache=True).map([{'s': 's1'}])"))
+    write(raw, {"s9.csv": "edited"})
+    assert f"{raw}/ {MAY_READ}" in notes(run(client, top))
+
+
+@pytest.mark.parametrize("text", ["D=ref; cat $D/$(echo r7).csv", "cat ref/$(echo r7).csv"])
+def test_a_row_depends_on_all_of_many_files_if_none_is_its_own(client, top, text):
+    write(top, {"scripts/a.sh": text, **{f"ref/r{n}.csv": "" for n in range(300)}})
+    os.utime(top / "ref", (1e9, 1e9))
+    completed(run(client, top, "ShellTask('s', 'bash scripts/a.sh $s > out/o', cache=True).map([{'s': 's1'}])"))
+    write(top, {"ref/r7.csv": "edited"})
+    completed(run(client, top))
+    assert outputs(top) == {"o": b"edited"}
+
+
+def test_a_script_that_computes_all_names_depends_on_all_files(client, top):
+    text = "print(sys.argv, [open(f'in/s{n}.csv').read() for n in range(300)])"
+    write(top, {"scripts/a.py": HEAD + text, **{f"in/s{n}.csv": "" for n in range(300)}})
+    completed(run(client, top, cached("$python scripts/a.py fast 3 > out/o")))
+    write(top, {"in/s7.csv": "edited"})
+    completed(run(client, top))
+    assert b"edited" in outputs(top)["o"]
+
+
+def test_an_archive_that_tar_creates_from_a_list_gives_a_note(client, top):
+    write(top, {"names": "in/a.txt\n"})
+    completed(run(client, top, cached("tar -c -T names > out/o")))
+    write(top, {"in/a.txt": "edited\n"})
+    assert f"an earlier state of {top} " in notes(run(client, top))

@@ -1,4 +1,4 @@
-"""The state of a script's working directory never hides a change."""
+"""The state of a script's working directory shows each change outside hidden folders and environments."""
 
 import os
 

@@ -398,6 +398,8 @@ class ProjectGuard:
             if not self.is_step:
                 self.update_names()
             words = _WORD.findall(_text_of(arguments[_PROGRAMS[event] :][:2])) if arguments else ()
+            if possible := self._possible_path():
+                return possible
             events = self._of_program([_as_event(word) for word in words if word.startswith("/")])
         elif frames.is_observed(frame):
             is_write = event not in _READS and (event != "open" or bool(arguments[2] & _WRITE_FLAGS))
@@ -409,6 +411,11 @@ class ProjectGuard:
         else:
             return ""
         return next(self._project_files(events), "")
+
+    def _possible_path(self) -> str:
+        """One in or beside the project, such as a folder in a step's settings. No server could compare its files."""
+        paths = (path for path in self._recording.possible_paths if self._is_of_project(_as_event(path)))
+        return next((os.path.relpath(path, self.project.path) for path in paths), "")
 
     def _of_program(self, words: list[Dependency]) -> list[Dependency]:
         """The events for a program with these paths in its command. It may create those that no host has. A step

@@ -1,0 +1,83 @@
+"""The files of one row of a map, in a large folder that its script names or in a pattern such as `data/$1.csv`.
+
+Each row would otherwise depend on the files of all rows, and the map would take quadratic time.
+
+Invariant: the files that a row no longer depends on are possible inputs (`possible_inputs.py`).
+"""
+
+import glob
+import os
+import re
+import time
+from collections.abc import Iterable, Iterator, Sequence
+from functools import lru_cache
+from itertools import islice
+
+from meshflow.dependencies import states
+from meshflow.dependencies.named_files import NamedFiles, names_in
+from meshflow.dependencies.paths import dependency_name
+
+_FEW_FILES = 200
+_MAX_VALUES = 20
+_MAX_FOLDERS = 20
+_SHARED_S = 2.0
+_GROWING_S = 10.0
+"""A folder that has got a file so recently may be the one for the outputs, which has none of this row yet."""
+
+
+def narrow_to_row(found: NamedFiles, arguments: Sequence[str]) -> list[str]:
+    """Replace large folders and computed patterns by the files that the arguments select. Returns their folders."""
+    stems = [os.path.basename(word).partition(".")[0] for word in arguments]
+    values = [*islice(filter(None, dict.fromkeys(stems)), _MAX_VALUES)]
+    period = time.monotonic() // _SHARED_S
+    replaced: list[str] = []
+    of_row: list[str] = []
+    for pattern in found.computed if values else ():
+        if folders := _folders_if_large(pattern, period):
+            matches = [path for each in _filled(pattern, values) for path in glob.glob(each)]
+            if matches or any(map(_is_growing, folders)):
+                del found.patterns[pattern]
+                replaced += folders
+                of_row += matches
+    for folder in [*filter(_is_large_folder, found.paths)] if values else ():
+        names = _names_with(values, names_in(folder))
+        if names or _is_growing(folder):
+            del found.paths[folder]
+            replaced.append(folder)
+            of_row += [f"{folder}/{name}" for name in names]
+    found.paths |= dict.fromkeys(of_row)
+    return replaced
+
+
+@lru_cache(maxsize=64)
+def _folders_if_large(pattern: str, _period: float) -> list[str]:
+    """Those with its matches. Rows that start together share the search."""
+    matches = glob.glob(pattern) if dependency_name(pattern) else []
+    if len(matches) <= _FEW_FILES:
+        return []
+    folders = sorted({*map(os.path.dirname, matches)})
+    return folders if len(folders) <= _MAX_FOLDERS else [os.path.commonpath(folders)]
+
+
+def _filled(pattern: str, values: Iterable[str]) -> Iterator[str]:
+    """The pattern with a value in place of one star."""
+    parts = pattern.split("*")
+    for value in values:
+        for at in range(1, len(parts)):
+            yield "*".join(parts[:at]) + glob.escape(value) + "*".join(parts[at:])
+
+
+def _is_large_folder(path: str) -> bool:
+    return bool(dependency_name(path)) and path.count("/") > 1 and len(names_in(path)) > _FEW_FILES
+
+
+def _names_with(values: Sequence[str], names: Sequence[str]) -> list[str]:
+    """Those that have a value as a whole word, apart from their suffixes."""
+    pattern = re.compile(rf"(?<![^\W_])(?:{'|'.join(map(re.escape, values))})(?![^\W_])")
+    candidates = {name: None for value in values for name in names if value in name}
+    return [name for name in candidates if pattern.search(name.partition(".")[0])]
+
+
+def _is_growing(folder: str) -> bool:
+    found = states.status_of(folder)
+    return found is not None and time.time() - found.st_mtime < _GROWING_S

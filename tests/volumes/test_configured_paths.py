@@ -1,0 +1,92 @@
+"""A kept step is never reused without a note after a change in a folder that its settings name."""
+
+import shutil
+import subprocess
+import sys
+
+import pytest
+
+import meshflow
+from tests.volumes.pipelines import ran
+from tests.volumes.test_cached_scripts import HEAD, MAY_READ
+from tests.volumes.test_implicit_inputs import notes, outputs, run
+from tests.volumes.test_project_scripts import completed, packed, write
+
+pytestmark = pytest.mark.system
+
+CONFIG = HEAD + "config = json.load(open('config.json'))\n"
+
+
+@pytest.fixture(scope="module")
+def client():
+    with meshflow.local(2) as client:
+        yield client
+
+
+@pytest.fixture
+def top(tmp_path, monkeypatch):
+    folders = {"ref_dir": "disk/ref", "raw_dir": "disk/raw", "out_dir": "study/out", "root": "study"}
+    config = ",\n".join(f'"{key}": "{tmp_path / name}"' for key, name in folders.items())
+    write(tmp_path, {"disk/ref/gain": "1", "disk/raw/a.csv": "a", "disk/raw/mask.dat": "1", "study/tables/t": "1"})
+    write(tmp_path / "study", {"config.json": f"{{\n{config}\n}}", "in.txt": "", "out/o": ""})
+    write(tmp_path / "study", {"paths.env": f"REF={tmp_path}/disk/ref\n"})
+    monkeypatch.chdir(tmp_path / "study")
+    return tmp_path / "study"
+
+
+def step(command, *inputs):
+    return f"ShellTask('s', {command + ' > out/o'!r}, inputs={['in.txt', *inputs]}, outputs=['out/o'], cache=True)()"
+
+
+SCRIPTS = {
+    "python": (sys.executable, "a.py", CONFIG + "print(Path(config['ref_dir'], 'gain').read_text())"),
+    "shell": ("bash", "a.sh", 'cat "$(sed s/REF=// paths.env)/gain"'),
+    "R": ("Rscript", "a.R", 'readRenviron("paths.env")\ncat(readLines(file.path(Sys.getenv("REF"), "gain")))'),
+}
+
+
+@pytest.mark.parametrize("declared", [("config.json", "paths.env"), ()])
+@pytest.mark.parametrize("case", SCRIPTS)
+def test_an_edit_is_named_and_remake_gives_the_result_of_the_shell(client, top, case, declared):
+    program, name, text = SCRIPTS[case]
+    if shutil.which(program) is None:
+        pytest.skip(f"{program} is not installed")
+    write(top, {name: text})
+    completed(run(client, top, step(f"{program} {name}", *declared)))
+    assert notes(run(client, top)) == "[]"
+    write(top.parent, {"disk/ref/gain": "2"})
+    assert f"{top.parent}/disk/ref/ {MAY_READ}" in notes(run(client, top))
+    completed(client.submit_packed(packed(top), remake=True))
+    assert outputs(top) == {"o": subprocess.check_output([program, name])}
+
+
+@pytest.mark.parametrize("is_step", [True, False])
+def test_the_settings_of_an_installed_program_count(client, top, is_step):
+    write(top, {"tool.cfg": f"{top.parent}/disk/ref\n"})
+    command = "xargs --arg-file=tool.cfg grep -rh ''"
+    completed(run(client, top, step(command) if is_step else f"ShellTask('s', {command!r}, cache=True)()"))
+    write(top.parent, {"disk/ref/gain": "2"})
+    assert f"{top.parent}/disk/ref/ {MAY_READ}" in notes(run(client, top))
+
+
+def test_unused_settings_and_folders_with_declared_files_give_no_note(client, top):
+    write(top, {"a.py": CONFIG + "print(Path(config['raw_dir'], sys.argv[1]).read_text(), config['out_dir'])"})
+    completed(run(client, top, step("$python a.py a.csv", "config.json", f"{top.parent}/disk/raw/a.csv")))
+    write(top.parent, {"disk/ref/gain": "2", "disk/raw/b.csv": "b", "study/out/later": "", "study/notes": ""})
+    again = completed(run(client, top))
+    assert not ran(again)
+    assert notes(again) == "[]"
+
+
+@pytest.mark.parametrize(
+    ("path", "edited", "named"),
+    [
+        ("config['raw_dir'], 'mask.dat'", "disk/raw/mask.dat", "disk/raw/mask.dat"),
+        ("config['root'], 'tables', chr(116)", "study/tables/t", "study/tables/"),
+    ],
+)
+def test_a_named_part_of_a_folder_with_declared_files_counts(client, top, path, edited, named):
+    write(top, {"a.py": CONFIG + f"print(Path({path}).read_text())"})
+    completed(run(client, top, step("$python a.py", "config.json", f"{top.parent}/disk/raw/a.csv")))
+    write(top.parent, {edited: "2"})
+    assert f"{top.parent}/{named} {MAY_READ}" in notes(run(client, top))
