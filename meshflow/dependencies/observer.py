@@ -292,10 +292,14 @@ class Observer:
             from meshflow.dependencies import queries  # Few tasks need it.
 
             recording.script_uses[queries.use_of(self._functions, self._values)] = None
-        if kept and (recording.script_uses or recording.possible_paths):
+        if kept and recording.script_uses:
             from meshflow.dependencies import possible_inputs  # Only cached scripts need it.
 
             recording.events += possible_inputs.dependencies_of(recording, self._run)
+        if recording.possible_paths:
+            from meshflow.dependencies import possible_inputs  # Few commands need it.
+
+            recording.events += possible_inputs.versions_of(recording.possible_paths, self._run)
 
     def _code_packages(self) -> dict[str, str | None]:
         known = {} if self._code is _NO_CODE else self._code.packages

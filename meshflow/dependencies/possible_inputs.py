@@ -148,21 +148,26 @@ def _shared_states(_sharers: object) -> dict[tuple[str, str], str]:
 
 def dependencies_of(recording: Recording, run: str) -> list[Dependency]:
     """The versions and outputs for an attempt whose commands have ended."""
-    of_scripts = [each for use in recording.script_uses for each in _Search(use, recording, run).dependencies()]
-    period = run, time.monotonic() // _SHARED_S
-    return [*of_scripts, *(each for path in recording.possible_paths for each in _versions_of(path, period))]
+    return [each for use in recording.script_uses for each in _Search(use, recording, run).dependencies()]
+
+
+def versions_of(paths: Iterable[str], run: str) -> list[Dependency]:
+    """Those for `Recording.possible_paths`. A retry needs them too, so the attempt need not be cached."""
+    sharers = run, time.monotonic() // _SHARED_S
+    return [each for path in paths for each in _versions_of_path(path, sharers)]
 
 
 @lru_cache(maxsize=64)
-def _versions_of(path: str, _sharers: object) -> list[Dependency]:
-    """For a file, or for all files below a folder."""
+def _versions_of_path(path: str, sharers: object) -> list[Dependency]:
     if _is_data_file(path):
-        folder, ending = os.path.split(path)
-    elif _is_data_folder(path) and not _NO_RESULT.search(f"/{os.path.basename(path)}"):
-        folder, ending = path, _ALL
-    else:
+        folder, name = os.path.split(path)
+        return [Dependency(Kind.PACKAGE, folder, _digest_of(_files_in(folder, name)), POSSIBLE_INPUTS + name)]
+    if not _is_data_folder(path) or _NO_RESULT.search(f"/{os.path.basename(path)}"):
         return []
-    return [Dependency(Kind.PACKAGE, folder, _digest_of(_files_in(folder, ending)), POSSIBLE_INPUTS + ending)]
+    entries = [*islice(states.walk(path), _MAX_ENTRIES)]
+    if len(entries) == _MAX_ENTRIES or any(each.is_symlink() and states.is_folder(each) for each in entries):
+        return whole_folder.versions_of(path, sharers)  # The digest would leave out some files.
+    return [Dependency(Kind.PACKAGE, path, _digest_of(_files_in(path, _ALL)), POSSIBLE_INPUTS)]
 
 
 def state_of(folder: str, detail: str) -> str:

@@ -7,6 +7,8 @@ import sys
 import pytest
 
 import meshflow
+from meshflow.dependencies import possible_inputs
+from meshflow.dependencies.versions import Versions
 from tests.volumes.pipelines import ran
 from tests.volumes.test_cached_scripts import HEAD, MAY_READ
 from tests.volumes.test_implicit_inputs import notes, outputs, run
@@ -90,3 +92,30 @@ def test_a_named_part_of_a_folder_with_declared_files_counts(client, top, path, 
     completed(run(client, top, step("$python a.py", "config.json", f"{top.parent}/disk/raw/a.csv")))
     write(top.parent, {edited: "2"})
     assert f"{top.parent}/{named} {MAY_READ}" in notes(run(client, top))
+
+
+def test_a_retry_notices_the_edit_without_the_cache(client, top):
+    write(top, {"a.py": SCRIPTS["python"][2]})
+    done = completed(run(client, top, step("$python a.py").replace("cache=True", "cache=False")))
+    write(top.parent, {"disk/ref/gain": "2"})
+    completed(done.retry(remake=True))
+    assert outputs(top) == {"o": b"2\n"}
+
+
+def test_an_edit_behind_a_link_in_the_folder_is_named(client, top):
+    write(top.parent, {"other/v2/gain": "1"})
+    (top.parent / "disk/ref/current").symlink_to(top.parent / "other/v2")
+    write(top, {"a.py": CONFIG + "print(Path(config['ref_dir'], 'current', 'gain').read_text())"})
+    completed(run(client, top, step("$python a.py")))
+    assert notes(run(client, top)) == "[]"
+    write(top.parent, {"other/v2/gain": "22"})
+    assert f"an earlier state of {top.parent}/disk/ref " in notes(run(client, top))
+
+
+def test_the_last_file_of_a_very_large_folder_counts(tmp_path, monkeypatch):
+    monkeypatch.setattr(possible_inputs, "_MAX_ENTRIES", 2)
+    write(tmp_path, dict.fromkeys("abc", "1"))
+    versions = possible_inputs.versions_of([str(tmp_path)], "run")
+    assert not Versions().differences(versions)
+    write(tmp_path, {"c": "22"})
+    assert Versions().differences(versions)
