@@ -16,6 +16,7 @@ from meshflow.dependencies.path_words import MAX_SETTINGS, is_small, names_home,
 from meshflow.dependencies.paths import dependency_name, with_parents
 from meshflow.dependencies.recording import DeclaredFiles, ScriptUse
 
+_MAX_CANDIDATES = 100
 _MAX_PATHS = 20
 _MAX_DEPTH = 3
 
@@ -28,8 +29,8 @@ def paths_of(
     declared: DeclaredFiles,
 ) -> list[str]:
     """Those that are not dependencies already. This host may lack them."""
-    small = filter(is_small, islice(settings, MAX_SETTINGS))
-    settings = [path for path in small if has_absolute_path(read_text(path))]
+    small = islice(filter(is_small, islice(settings, _MAX_CANDIDATES)), MAX_SETTINGS)
+    settings = [path for path in small if _may_name_path(read_text(path))]
     if not settings and not any(names_home(read_text(path)) for path in scripts):
         return []
     use = ScriptUse("", tuple(scripts), tuple(inline_code), arguments=(), may_use_any_file=False)
@@ -37,6 +38,10 @@ def paths_of(
     search = _Search(named, declared, words.names - {"", ".", ".."})
     paths = sorted(filter(dependency_name, words.absolute | words.files))
     return [*islice((part for path in paths for part in search.undeclared_parts(path)), _MAX_PATHS)]
+
+
+def _may_name_path(settings: str) -> bool:
+    return has_absolute_path(settings) or ("$" in settings and has_absolute_path(os.path.expandvars(settings)))
 
 
 class _Search:

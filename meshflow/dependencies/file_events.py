@@ -379,7 +379,9 @@ def _record_scripts(recording: Recording, referenced: NamedFiles, words: Sequenc
 
 def _record_configured_paths(recording: Recording, referenced: NamedFiles, words: Sequence[str]) -> None:
     scripts = [path for path in referenced.code if commands.is_own(path)]
-    settings = [path for path in referenced.paths if path.endswith(SETTINGS) and commands.is_own(path)]
+    unnamed = (path for path in recording.declared_files.staged if not path.endswith(".txt"))  # These are rather data.
+    paths = dict.fromkeys([*referenced.paths, *unnamed])
+    settings = [path for path in paths if path.endswith(SETTINGS) and commands.is_own(path)]
     if scripts or settings:
         from meshflow.dependencies.configured_paths import paths_of  # Few commands need it.
 

@@ -34,7 +34,7 @@ _MAX_FOLLOWED = 100
 _LISTS = (".txt", ".list", ".lst", ".fofn", ".tsv", ".csv", ".yaml", ".yml", ".json", ".toml", ".ini", ".cfg")
 _SAMPLED_WORDS, _MAX_LISTED = 40, 10_000
 """A text is a list of files if one of its first words names a file."""
-_ABSOLUTE = re.compile(r"/(?<![\w./]/)[\w.]")
+_ABSOLUTE = re.compile(r"/(?<![\w./]/)[\w.]|///[\w.]")
 
 
 def is_file(path: str) -> bool:
@@ -43,7 +43,7 @@ def is_file(path: str) -> bool:
 
 
 def has_absolute_path(text: str) -> bool:
-    """A quick test, which also holds for `~/name`."""
+    """A quick test, which also holds for `~/name` and `file:///name`."""
     return "/" in text and bool(_ABSOLUTE.search(text))
 
 

@@ -1,5 +1,7 @@
 """The words of scripts and their settings from which they may compute paths (`possible_inputs.py`)."""
 
+import glob
+import os
 import re
 from collections import Counter
 from collections.abc import Iterable, Sequence
@@ -8,7 +10,8 @@ from itertools import groupby, islice
 
 from meshflow.dependencies import states
 from meshflow.dependencies.commands import _QUOTED
-from meshflow.dependencies.named_files import WORD, NamedFiles, read_text
+from meshflow.dependencies.named_files import WORD, NamedFiles, names_in, read_text
+from meshflow.dependencies.paths import with_parents
 from meshflow.dependencies.recording import ScriptUse
 from meshflow.dependencies.scripts import _COMMENT
 
@@ -16,6 +19,7 @@ MAX_SETTINGS = 20
 
 _MAX_SETTINGS_BYTES = 32 * 1024
 _MAX_WORDS = 5000
+_MAX_WITH_PREFIX = 10
 _WITH_QUOTED_PATHS = (".py", ".R", ".r", ".jl", ".m", ".pl", ".pm", ".rb", ".js", ".sql")
 """In shells, makefiles and settings, any word may be a path."""
 
@@ -65,7 +69,20 @@ class PathWords:
             if suffix := _SUFFIX.search(text):
                 self.suffixes.add(f".{suffix[1]}")
             if text.startswith(("/", "~/", "../")) and text.strip("/").count("/"):
-                self.absolute.update(known.resolve(text))
+                for path in known.resolve(text):
+                    self._add_absolute(path)
+
+    def _add_absolute(self, path: str) -> None:
+        """It may also be a pattern, or the common start of some files, as for an index."""
+        if glob.has_magic(path):
+            folders = (each for each in with_parents(path) if not glob.has_magic(each) and each.count("/") > 1)
+            self.absolute.update(islice(folders, 1))
+            return
+        self.absolute.add(path)
+        if states.status_of(path) is None:
+            folder, start = os.path.split(path)
+            names = (name for name in names_in(folder) if name.startswith(start))
+            self.files.update(f"{folder}/{name}" for name in islice(names, _MAX_WITH_PREFIX))
 
 
 def words_of(use: ScriptUse, settings: Sequence[str], sheets: Sequence[str], starts: Sequence[str]) -> PathWords:
@@ -76,6 +93,8 @@ def words_of(use: ScriptUse, settings: Sequence[str], sheets: Sequence[str], sta
     counts = Counter(_IDENTIFIER.findall(" ".join([*files.values(), *use.inline_code])))
     for path, whole in files.items():
         text = _without_unused(whole, _SETTING if path in settings else _CONSTANT, counts)
+        if path in settings:
+            text = os.path.expandvars(text)
         found.add(_strings_in(text), known)
         if not path.endswith(_WITH_QUOTED_PATHS):
             found.add(_shell_words_in(text), known)

@@ -66,7 +66,7 @@ class ScriptUse(NamedTuple):
 
 
 class DeclaredFiles(NamedTuple):
-    """What the running step has declared (`configured_paths.py`)."""
+    """The files of the running step (`configured_paths.py`)."""
 
     top: str = ""
     """The folder of its volume; empty: it is no folder."""
@@ -74,6 +74,8 @@ class DeclaredFiles(NamedTuple):
     """Its inputs and outputs."""
     output_prefixes: Sequence[str] = ()
     """The fixed starts of the outputs of all steps in its workflow."""
+    staged: Iterable[str] = ()
+    """The files that it gets in its working folder, also undeclared ones."""
 
 
 class Recording:

@@ -387,6 +387,7 @@ class StagedStep(CallableStep):
             top=folder_of(self._volume) or "",
             keys=[*files.inputs, *files.outputs],
             output_prefixes=_prefixes_of(self._project_outputs or ()),
+            staged=staging.input_paths,
         )
         environments = self._used_environments
         with (

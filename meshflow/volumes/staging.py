@@ -14,7 +14,7 @@ Invariants:
 import logging
 import os
 import re
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from functools import lru_cache, partial
 from itertools import chain, filterfalse
@@ -273,6 +273,11 @@ class Staging:
         self.withheld = found.withheld
         self._found = found
         return found.keys
+
+    @property
+    def input_paths(self) -> Iterable[str]:
+        """A view of the inputs in the working folder, which `folder` fills."""
+        return self._inputs.keys()
 
     @property
     def doubtful(self) -> Sequence[str]:

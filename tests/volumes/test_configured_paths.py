@@ -1,5 +1,6 @@
 """A kept step is never reused without a note after a change in a folder that its settings name."""
 
+import os
 import shutil
 import subprocess
 import sys
@@ -119,3 +120,34 @@ def test_the_last_file_of_a_very_large_folder_counts(tmp_path, monkeypatch):
     assert not Versions().differences(versions)
     write(tmp_path, {"c": "22"})
     assert Versions().differences(versions)
+
+
+SPELLINGS = {
+    "pattern": ("{top}/disk/ref/g*", "open(glob.glob(value)[0])"),
+    "prefix": ("{top}/disk/ref/ga", "open(value + 'in')"),
+    "URL": ("sqlite:///{top}/disk/ref/gain", "open(value[10:])"),
+    "variable": ("${{HOME}}/{from_home}/disk/ref", "open(os.path.expandvars(value) + os.sep + 'ga' + 'in')"),
+}
+
+
+@pytest.mark.parametrize("case", SPELLINGS)
+def test_no_spelling_of_a_path_hides_an_edit(client, top, case):
+    spelling, opened = SPELLINGS[case]
+    value = spelling.format(top=top.parent, from_home=os.path.relpath(top.parent, os.path.expanduser("~")))
+    text = f"value = open('paths.env').read().partition('=')[2]\nprint({opened}.read())"
+    write(top, {"paths.env": f"GAIN={value}", "a.py": HEAD + text})
+    completed(run(client, top, step("$python a.py")))
+    write(top.parent, {"disk/ref/gain": "2"})
+    assert f"{top.parent}/disk/ref/" in notes(run(client, top))
+
+
+@pytest.mark.parametrize(
+    "path", ["Path(__file__).parent / 'conf' / 'paths.json'", "json.load(open('main.json'))['paths']"]
+)
+def test_settings_that_the_step_gets_without_naming_them_count(client, top, path):
+    text = f"config = json.load(open({path}))\nprint(Path(config['ref_dir'], 'gain').read_text())"
+    write(top, {"conf/paths.json": (top / "config.json").read_text(), "main.json": '{"paths": "conf/paths.json"}'})
+    write(top, {"a.py": HEAD + text})
+    completed(run(client, top, step("$python a.py")))
+    write(top.parent, {"disk/ref/gain": "2"})
+    assert f"{top.parent}/disk/ref/ {MAY_READ}" in notes(run(client, top))
