@@ -1,6 +1,6 @@
 """The host of a real attempt: it records what the task depends on, and finds and keeps results."""
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING, ClassVar
 
 from meshflow.attempts.attempt import AttemptEnd, TaskAttempt
@@ -31,6 +31,8 @@ class RecordingHost(Host, frozen=False, kw_only=True):
     is_staged: bool = False
     """Whether the task has begun to work in a folder of its own."""
     has_executed: bool = False
+    configured_paths: Collection[str] = ()
+    """Those of its recording."""
     misses: Sequence["Miss"] = ()
     """Why no earlier result has held, for each source that was asked."""
 
@@ -78,6 +80,7 @@ class RecordingHost(Host, frozen=False, kw_only=True):
         self.begin(attempt)
         action, raised = body()
         observer.record_versions([_python_parts(task)] if self.is_cached else ())
+        self.configured_paths = observer.recording.configured_paths
         record = observer.end()
         self.has_executed = True
         outcome = self.check_folders(record) if job.folders else PLAIN

@@ -184,6 +184,8 @@ class _Reader:
         name = os.path.basename(program)
         if name in ("cd", "pushd") and rest:
             self.found.folders.update(dict.fromkeys(self.found.folders_of(rest[0])))
+        if name == "tar" and "-C" in rest[:-1]:
+            self.found.folders.update(dict.fromkeys(self.found.folders_of(rest[rest.index("-C") + 1])))
         if program in _NON_READING:
             return
         if name == "tee" and "-a" in rest:
@@ -306,7 +308,7 @@ class _Reader:
     def _add_words(self, text: str, *, is_shell: bool = False) -> None:
         quoted = (double or single for double, single in _QUOTED.findall(text))
         for word in dict.fromkeys([*quoted, *WORD.findall(text)]):
-            if word[:1] == "-" and word[2:3] == "/":  # -I/data
+            if word[:1] == "-" and word[2:].startswith(("/", "../")):  # -I/data
                 word = word[2:]
             pattern = _VARIABLE.sub("*", word) if is_shell else word
             is_pattern = is_shell and len(word) > _MAX_CASE_PATTERN and word[0] not in "$[" and glob.has_magic(word)

@@ -2,8 +2,8 @@
 
 A step gets no copy of them, so only these words show that it may use them (`possible_inputs.py`).
 
-Invariant: of a folder with declared files, only the other parts that the code names count. A new sample or a later
-output would otherwise give each correct pipeline a note.
+Invariant: of a folder with declared files, only the other parts that the code names are possible inputs. A new sample
+or a later output would otherwise give each correct pipeline a note.
 """
 
 import os
@@ -14,30 +14,28 @@ from meshflow.dependencies import states
 from meshflow.dependencies.named_files import NamedFiles, has_absolute_path, read_text
 from meshflow.dependencies.path_words import MAX_SETTINGS, is_small, names_home, words_of
 from meshflow.dependencies.paths import dependency_name, with_parents
-from meshflow.dependencies.recording import DeclaredFiles, ScriptUse
+from meshflow.dependencies.recording import DeclaredFiles, Recording, ScriptUse
 
 _MAX_CANDIDATES = 100
 _MAX_PATHS = 20
 _MAX_DEPTH = 3
 
 
-def paths_of(
-    named: NamedFiles,
-    scripts: Sequence[str],
-    inline_code: Sequence[str],
-    settings: Sequence[str],
-    declared: DeclaredFiles,
-) -> list[str]:
-    """Those that are not dependencies already. This host may lack them."""
+def record_paths(
+    recording: Recording, named: NamedFiles, scripts: Sequence[str], inline_code: Sequence[str], settings: Sequence[str]
+) -> None:
+    """Add those that are not dependencies already. This host may lack them."""
     small = islice(filter(is_small, islice(settings, _MAX_CANDIDATES)), MAX_SETTINGS)
     settings = [path for path in small if _may_name_path(read_text(path))]
     if not settings and not any(names_home(read_text(path)) for path in scripts):
-        return []
+        return
     use = ScriptUse("", tuple(scripts), tuple(inline_code), arguments=(), may_use_any_file=False)
     words = words_of(use, settings, sheets=(), starts=())
-    search = _Search(named, declared, words.names - {"", ".", ".."})
-    paths = sorted(filter(dependency_name, words.absolute | words.files))
-    return [*islice((part for path in paths for part in search.undeclared_parts(path)), _MAX_PATHS)]
+    search = _Search(named, recording.declared_files, words.names - {"", ".", ".."})
+    paths = [path for path in sorted(words.absolute | words.files) if search.is_unobserved(path)]
+    parts = (part for path in paths for part in search.undeclared_parts(path))
+    recording.configured_paths |= dict.fromkeys(paths)
+    recording.possible_paths |= dict.fromkeys(islice(parts, _MAX_PATHS))
 
 
 def _may_name_path(settings: str) -> bool:
@@ -46,15 +44,18 @@ def _may_name_path(settings: str) -> bool:
 
 class _Search:
     def __init__(self, named: NamedFiles, declared: DeclaredFiles, names: Collection[str]) -> None:
-        keys = [*map(str, declared.keys), *declared.output_prefixes]
-        paths = {os.path.normpath(os.path.join(f"{declared.top}/", key)) for key in keys if key.strip("./")}
+        keys = [key for key in (*map(str, declared.keys), *declared.output_prefixes) if key.strip("./")]
+        self._declared = {os.path.normpath(os.path.join(f"{declared.top}/", key)) for key in keys}
+        self._with_declared = {parent for path in self._declared for parent in with_parents(path)}
         watched = (path for path in named.paths if path.count("/") > 1)
-        self._known = {*paths, *watched, *named.code, *named.logs} - {declared.top}
-        self._with_declared = {parent for path in paths for parent in with_parents(path)}
+        self._observed = {*watched, *named.code, *named.logs} - {declared.top}
         self._names = sorted(names)
 
+    def is_unobserved(self, path: str) -> bool:
+        return bool(dependency_name(path)) and self._observed.isdisjoint(with_parents(path))
+
     def undeclared_parts(self, path: str, depth: int = 0) -> Iterator[str]:
-        if not self._known.isdisjoint(with_parents(path)):
+        if not self.is_unobserved(path) or not self._declared.isdisjoint(with_parents(path)):
             return
         if path not in self._with_declared:
             yield path

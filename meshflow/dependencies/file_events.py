@@ -20,7 +20,7 @@ from typing import Any
 
 from meshflow.dependencies import commands, frames, modules, states
 from meshflow.dependencies.deferred_paths import PathsByFolder, possibly_existing
-from meshflow.dependencies.named_files import SCRIPTS, SETTINGS, WORD, NamedFiles
+from meshflow.dependencies.named_files import CONFIGURATIONS, SCRIPTS, SETTINGS, WORD, NamedFiles
 from meshflow.dependencies.paths import WORKING_FOLDER, CodeVersion, absolute_path, dependency_name, possible_paths
 from meshflow.dependencies.recording import REFERENCED, Recording, ScriptUse
 from meshflow.dependencies.tracing import is_launcher, variables_of
@@ -379,15 +379,14 @@ def _record_scripts(recording: Recording, referenced: NamedFiles, words: Sequenc
 
 def _record_configured_paths(recording: Recording, referenced: NamedFiles, words: Sequence[str]) -> None:
     scripts = [path for path in referenced.code if commands.is_own(path)]
-    unnamed = (path for path in recording.declared_files.staged if not path.endswith(".txt"))  # These are rather data.
-    paths = dict.fromkeys([*referenced.paths, *unnamed])
-    settings = [path for path in paths if path.endswith(SETTINGS) and commands.is_own(path)]
+    named = [path for path in referenced.paths if path.endswith(SETTINGS if scripts else CONFIGURATIONS)]
+    staged = [path for path in recording.declared_files.staged if path.endswith(CONFIGURATIONS)]
+    settings = [*filter(commands.is_own, dict.fromkeys([*named, *staged]))]
     if scripts or settings:
-        from meshflow.dependencies.configured_paths import paths_of  # Few commands need it.
+        from meshflow.dependencies.configured_paths import record_paths  # Few commands need it.
 
         inline_code = [text for word in words[1:] for text in _as_written(word) if _CODE.search(text)]
-        found = paths_of(referenced, scripts, inline_code, settings, recording.declared_files)
-        recording.possible_paths |= dict.fromkeys(found)
+        record_paths(recording, referenced, scripts, inline_code, settings)
 
 
 def _as_written(word: str) -> list[str]:

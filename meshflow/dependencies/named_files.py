@@ -21,10 +21,9 @@ SCRIPTS = (
     *(".rb", ".js", ".awk", ".mk", ".ipynb", ".gp", ".tcl"),
 )
 
-SETTINGS = (
-    *(".yaml", ".yml", ".json", ".toml", ".ini", ".cfg", ".conf", ".txt"),
-    *(".env", ".Renviron", ".Rprofile", ".dcf"),
-)
+CONFIGURATIONS = (".yaml", ".yml", ".json", ".toml", ".ini", ".cfg", ".conf", ".env", ".Renviron", ".Rprofile", ".dcf")
+SETTINGS = (*CONFIGURATIONS, ".txt")
+"""The last of these is more often data."""
 
 WORD = re.compile(r"""[^\s"'`;&|()<>=,:{}\\]+""")
 """A word in a text of unknown syntax."""

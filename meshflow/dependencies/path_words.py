@@ -1,12 +1,11 @@
 """The words of scripts and their settings from which they may compute paths (`possible_inputs.py`)."""
 
-import glob
 import os
 import re
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
-from itertools import groupby, islice
+from itertools import islice
 
 from meshflow.dependencies import states
 from meshflow.dependencies.commands import _QUOTED
@@ -30,6 +29,7 @@ _HOME = re.compile(r"""\bPath[.]home\(\)\s*/\s*f?(["'])|\bexpanduser\(["']~["']\
 _SUFFIX = re.compile(r"\.\]?([A-Za-z]\w*)\$?$")
 """The end of a name, also in a regular expression."""
 _PREFIX = re.compile(r"(?<![^/^])([^\W_][\w-]*?)(?:[*?[{%$]|(?<=[_-])$)")
+_OPEN_PART = re.compile(r"[*?[{%$]")
 _SETTING = re.compile(r"""\s*"?(\w+)"? *[=:][^;]*""")
 _CONSTANT = re.compile(r"([A-Z][A-Z\d_]*) *(?:=|<-)[^;]*")
 _LETTER = re.compile(r"[^\W\d]")
@@ -73,9 +73,9 @@ class PathWords:
                     self._add_absolute(path)
 
     def _add_absolute(self, path: str) -> None:
-        """It may also be a pattern, or the common start of some files, as for an index."""
-        if glob.has_magic(path):
-            folders = (each for each in with_parents(path) if not glob.has_magic(each) and each.count("/") > 1)
+        """It may also be a pattern, a template, or the common start of some files, as for an index."""
+        if _OPEN_PART.search(path):
+            folders = (each for each in with_parents(path) if not _OPEN_PART.search(each) and each.count("/") > 1)
             self.absolute.update(islice(folders, 1))
             return
         self.absolute.add(path)
@@ -124,13 +124,29 @@ def _searches_start(code: str) -> bool:
 
 
 def _without_unused(text: str, definition: re.Pattern[str], counts: Counter[str]) -> str:
-    """A shared file of paths also has those of other scripts. If no name of a block is used, a loop may use all."""
-    kept: list[str] = []
-    for _, block in groupby(text.splitlines(), lambda line: len(line) - len(line.lstrip())):
-        lines = [*block]
-        uses = {line: counts[found[1]] > 1 for line in lines if (found := definition.fullmatch(line))}
-        kept += [line for line in lines if uses.get(line, True)] if any(uses.values()) else lines
-    return "\n".join(kept)
+    """A shared file of paths also has those of other scripts. If no name of a block is used, a loop may use all,
+    unless the name of the block is unused too."""
+    lines = [*filter(str.strip, text.splitlines())]
+    parents = _parents_of(lines)
+    uses = {at: counts[found[1]] > 1 for at, line in enumerate(lines) if (found := definition.fullmatch(line))}
+    used_blocks = {parents[at] for at, is_used in uses.items() if is_used}
+    dropped: set[int] = set()
+    for at, is_used in uses.items():
+        if not is_used and (parents[at] in used_blocks or parents[at] in dropped):
+            dropped.add(at)
+    return "\n".join(line for at, line in enumerate(lines) if at not in dropped)
+
+
+def _parents_of(lines: Sequence[str]) -> list[int]:
+    """For each line, the number of the last one before it with less indentation; -1: there is none."""
+    indents = [len(line) - len(line.lstrip()) for line in lines]
+    parents: list[int] = []
+    for at, indent in enumerate(indents):
+        parent = at - 1
+        while parent >= 0 and indents[parent] >= indent:
+            parent = parents[parent]
+        parents.append(parent)
+    return parents
 
 
 def _strings_in(code: str) -> list[str]:

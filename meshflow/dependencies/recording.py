@@ -96,6 +96,8 @@ class Recording:
         self.is_row = False
         """Whether it is an instance of a map."""
         self.declared_files = DeclaredFiles()
+        self.configured_paths: dict[str, None] = {}
+        """What the settings of its commands name. Nobody observes what they read or write there."""
         self.possible_paths: dict[str, None] = {}
         """Further files and folders that its commands may use (`possible_inputs.py`)."""
         self.has_known_modules = False

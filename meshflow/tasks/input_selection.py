@@ -247,7 +247,7 @@ class InputSelector:
         templates = use.values.templates
         wanted = (*asked, *listed, *settings, *hidden, *guesses, *spelled.templates, *(patterns - {EVERYTHING}))
         doubtful, maybe_missed = _doubts(computed, use, [*wanted, *(f"*{each}" for each in endings)], required)
-        doubtful |= discarded
+        doubtful.update(discarded, computed.unclaimed(self._searched_everywhere(mentions, top) - guesses))
         watched = self._watched(top, use, maybe_missed)
         if not (wanted or endings or templates):
             step._take_wanted(unavailable=sorted(elsewhere | excess | doubtful), **watched)
@@ -326,7 +326,7 @@ class InputSelector:
 
     def _guesses(self, mentions: Mentions, top: str, declared: set[str]) -> set[str]:
         """Those that are in a folder of the project, and mean no file of the step."""
-        searched = {text for name in mentions.anywhere for text in self._at_all_depths(top, name)}
+        searched = self._searched_everywhere(mentions, top)
         commands = {f"{word}/" for word in mentions.subcommands if word.isalpha() and self._outputs_for(f"{word}/")}
         guesses = (mentions.guesses - commands) | searched | mentions.top_globs
         texts = filter(_is_key, guesses | settings_files.package_folders(mentions))
@@ -334,6 +334,9 @@ class InputSelector:
         existing = [each for each in patterns if self._is_folder(f"{top}/{each.top}") or self._is_for_outputs(each)]
         existing = [each for each in existing if not self._environments.above(top, each.text)]
         return {each.text for each in existing if not any(map(each.covers, declared))}
+
+    def _searched_everywhere(self, mentions: Mentions, top: str) -> set[str]:
+        return {text for name in mentions.anywhere for text in self._at_all_depths(top, name)}
 
     def _is_for_outputs(self, pattern: Pattern) -> bool:
         """Their folder may not exist before the first run."""

@@ -264,17 +264,55 @@ def test_a_step_that_reads_beside_the_project_moves(project, form, code, copy): 
     assert CHANGED not in project.said
 
 
-@pytest.mark.parametrize("folder", ["tables", "../tables"])
-def test_a_step_whose_settings_name_a_folder_moves(project, folder):  # noqa: F811
-    script = "import json, pathlib\nfor path in pathlib.Path(json.load(open('c.json'))['folder']).iterdir():\n"
-    files = {"s.py": script + "    print(path.read_text(), end='')"}
-    files["c.json"] = json.dumps({"folder": os.path.normpath(f"{project.path}/{folder}")})
-    source = STEP.format(code="", queue="task", is_script=True, inputs=["c.json"])
-    project.create(source, files | {f"{folder}/t": "new"})
-    project.create(source, files | {f"{folder}/t": "old"}, host="other")
+CONFIGURED = """
+import json, pathlib
+config = json.load(open("c.json"))
+folder = pathlib.Path(config["folder"]).expanduser()
+folder.mkdir(exist_ok=True)
+print(*[path.read_text() for path in folder.iterdir()], end="")
+(folder / chr(122)).touch()
+"""
+
+
+def run_configured(project, folder, *, queue="task", inputs=(), script=CONFIGURED, config=None):  # noqa: F811
+    path = folder if folder.startswith("~") else os.path.normpath(f"{project.path}/{folder}")
+    files = {"s.py": script, "c.json": json.dumps(config or {"folder": path}, indent=2)}
+    source = STEP.format(code="", queue=queue, is_script=True, inputs=["c.json", *inputs])
+    for host, text in (("home", "new"), ("other", "old")):
+        project.create(source, files | {"tables/t": text, "../tables/t": text}, host=host)
     project.submit(first_on_other=["step"])
-    assert project.files()["project/out"] == b"new"
+    return project.files()["project/out"].decode()
+
+
+@pytest.mark.parametrize(
+    ("folder", "inputs", "expected"),
+    [
+        ("tables", (), "new"),
+        ("../tables", (), "new"),
+        ("tables", ["tables/t"], "new"),
+        ("qc", (), ""),
+        ("../qc", (), ""),
+    ],
+)
+def test_a_step_whose_settings_name_a_folder_moves(project, folder, inputs, expected):  # noqa: F811
+    assert run_configured(project, folder, inputs=inputs) == expected
     assert f"'step' ({folder})" in project.said
+    assert not [name for name in project.files("other") if name.endswith("/z")]
+
+
+@pytest.mark.parametrize(("folder", "queue"), [("~/configured", "task"), ("tables", "far")])
+def test_a_folder_in_the_settings_of_a_step_that_stays_is_named(project, folder, queue):  # noqa: F811
+    run_configured(project, folder, queue=queue)
+    assert f"{OWN_DISK}: inputs on other (" in project.said
+    assert f"/{folder.removeprefix('~/')})" in project.said
+
+
+def test_settings_that_a_step_does_not_use_do_not_move_it(project):  # noqa: F811
+    config = {"paths": {"folder": f"{project.path}/tables"}, "fit": {"order": 3}}
+    script = "import json; print(json.load(open('c.json'))['fit']['order'], end='')"
+    assert run_configured(project, "", script=script, config=config) == "3"
+    assert project.hosts_of("step") == ["other"]
+    assert "note:" not in project.said
 
 
 @pytest.mark.parametrize("folder", ["store", "new", "project/figs"])

@@ -416,3 +416,29 @@ def test_an_archive_that_tar_creates_from_a_list_gives_a_note(client, top):
     completed(run(client, top, cached("tar -c -T names > out/o")))
     write(top, {"in/a.txt": "edited\n"})
     assert f"an earlier state of {top} " in notes(run(client, top))
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "output"),
+    [
+        ("a.py", "import sys\nopen(f'../made/{sys.argv[1]}.txt', 'w').write('made')", "s1.txt"),
+        ("a.sh", "mkdir -p TOP/made/$1; echo made > TOP/made/$1/o.txt", "s1/o.txt"),
+    ],
+)
+def test_a_removed_output_beside_the_project_is_made_again(client, top, name, text, output):
+    write(top.parent, {"made/other": "", f"study/{name}": text.replace("TOP", str(top.parent))})
+    completed(run(client, top, cached(f"{'bash' if name == 'a.sh' else '$python'} {name} s1")))
+    (top.parent / "made" / output).unlink()
+    completed(run(client, top))
+    assert (top.parent / "made" / output).exists()
+
+
+@pytest.mark.parametrize("command", ["tar -C .. -cf - shared | tar -xOf -", "cpp -P -I../shared in.c"])
+def test_a_folder_in_an_option_is_followed(client, top, command):
+    if shutil.which(command.split()[0]) is None:
+        pytest.skip("cpp is not installed")
+    write(top.parent, {"shared/k.h": "first", "study/in.c": '#include "k.h"'})
+    completed(run(client, top, cached(f"{command} > out/o")))
+    write(top.parent, {"shared/k.h": "second"})
+    completed(run(client, top))
+    assert outputs(top)["o"].strip() == b"second"

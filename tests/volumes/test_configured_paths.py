@@ -151,3 +151,8 @@ def test_settings_that_the_step_gets_without_naming_them_count(client, top, path
     completed(run(client, top, step("$python a.py")))
     write(top.parent, {"disk/ref/gain": "2"})
     assert f"{top.parent}/disk/ref/ {MAY_READ}" in notes(run(client, top))
+
+
+def test_a_search_of_all_folders_names_the_matches_that_the_step_lacks(client, top):
+    write(top, {"raw/a.csv": "", "other/b.csv": ""})
+    assert "other/b.csv" in notes(run(client, top, step("find . -name '*.csv'", "raw/a.csv")))

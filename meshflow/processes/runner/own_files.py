@@ -105,6 +105,19 @@ def disk_notes(record: bytes, folders: Iterable[str], submitter: str) -> list[No
     return _notes(Topic.OWN_DISK, host, (each for each in outside if _is_own(each.name, home)))
 
 
+def configured_notes(paths: Iterable[str], folders: Iterable[str], *, sees_project: bool) -> list[Note]:
+    """The notes for a command whose settings name these paths, outside or inside the `folders` of its project."""
+    starts = tuple([f"{each}/" for each in folders])
+
+    def is_own(used: Dependency) -> bool:
+        if f"{used.name}/".startswith(starts):
+            return not sees_project and file_systems.is_local(used.name)
+        return _matters(used) and _is_own(used.name, _home())
+
+    events = (Dependency(Kind.EXISTS, path, ABSENT) for path in paths)
+    return _notes(Topic.OWN_DISK, os.uname().nodename, filter(is_own, events))
+
+
 def _home() -> str:
     return os.path.normpath(os.path.expanduser("~/"))
 

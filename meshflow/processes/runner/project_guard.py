@@ -414,7 +414,8 @@ class ProjectGuard:
 
     def _possible_path(self) -> str:
         """One in or beside the project, such as a folder in a step's settings. No server could compare its files."""
-        paths = (path for path in self._recording.possible_paths if self._is_of_project(_as_event(path)))
+        candidates = (*self._recording.configured_paths, *self._recording.possible_paths)
+        paths = (path for path in candidates if self._is_of_project(Dependency(Kind.WROTE, path)))
         return next((os.path.relpath(path, self.project.path) for path in paths), "")
 
     def _of_program(self, words: list[Dependency]) -> list[Dependency]:

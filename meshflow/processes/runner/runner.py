@@ -384,12 +384,15 @@ class TaskRunner:
         if host is not None and host.caller is not None:
             ended = host.caller.conclude(ended)
         is_staged = host is not None and host.is_staged
+        configured_paths = () if host is None else host.configured_paths
         del host  # Its caller holds the task.
         calling.caller = None
         calling.make_caller = None
         if ended.dependencies or error_text:
             ended = self._with_folder_notes(ended, job, number, error_text)
-            if self._start.is_on_other_host and (notes := self._start.own_file_notes(ended, is_staged=is_staged)):
+            if self._start.is_on_other_host and (
+                notes := self._start.own_file_notes(ended, configured_paths, is_staged=is_staged)
+            ):
                 ended = replace(ended, outcome=ended.outcome.with_notes(notes))
         if task_notes.pending:
             ended = replace(ended, outcome=ended.outcome.with_notes(task_notes.take()))

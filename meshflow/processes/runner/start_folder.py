@@ -1,7 +1,7 @@
 """In a task process: the folder in which each task starts (`docs/internals/project-folder.md`)."""
 
 import os
-from collections.abc import Container
+from collections.abc import Collection, Container
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
@@ -163,21 +163,22 @@ class StartFolder:
         error = ErrorInfo(is_in_node_folder=True) if has_file else None
         return AttemptEnd(State.QUEUED, replace(self.guard.outcome(), error=error), b"", None)
 
-    def own_file_notes(self, ended: AttemptEnd, *, is_staged: bool) -> list[Note]:
+    def own_file_notes(self, ended: AttemptEnd, configured_paths: Collection[str], *, is_staged: bool) -> list[Note]:
         """The notes for a task that `is_on_other_host`, if it has used the own disk of that host."""
         record = ended.dependencies
-        if self.project is None or not may_name(record, "/"):
+        if self.project is None or not (configured_paths or may_name(record, "/")):
             return []
-        from meshflow.processes.runner.own_files import copy_notes, disk_notes  # Only other hosts need it.
+        from meshflow.processes.runner import own_files  # Only other hosts need it.
 
         folders = [os.fsdecode(each.path) for each in self.project.folders]
         is_in_node_folder = self.guard is None and not self.project_path
-        notes = copy_notes(record, folders) if is_in_node_folder else []
+        notes = own_files.copy_notes(record, folders) if is_in_node_folder else []
         if ended.state is State.FAILED:
             return notes
+        notes += own_files.configured_notes(configured_paths, folders, sees_project=bool(self.project_path))
         if is_in_node_folder and not is_staged and may_have(record, Kind.CWD):  # Relative paths have their own note.
             folders.append(self.node_folder)
-        return notes + disk_notes(record, folders, self.project.folders[0].host)
+        return notes + own_files.disk_notes(record, folders, self.project.folders[0].host)
 
     def is_missing_from_project(self, error_text: str) -> bool:
         """Whether a task that has failed in the project with this text would find its file in the node's folder."""
