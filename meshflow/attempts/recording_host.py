@@ -32,7 +32,7 @@ class RecordingHost(Host, frozen=False, kw_only=True):
     """Whether the task has begun to work in a folder of its own."""
     has_executed: bool = False
     configured_paths: Collection[str] = ()
-    """Those of its recording."""
+    """Those of the recording of a step."""
     misses: Sequence["Miss"] = ()
     """Why no earlier result has held, for each source that was asked."""
 
@@ -73,14 +73,15 @@ class RecordingHost(Host, frozen=False, kw_only=True):
         task = attempt.task
         has_input = job.inputs or (isinstance(job, TaskJob) and job.initial is not None)
         has_files = task.has_files
-        observer.record_values(task.reachable_values(data if has_input else ()), is_staged=has_files)
-        observer.recording.is_row = isinstance(job, InstanceJob)
+        values = task.reachable_values(data if has_input else ())
+        observer.record_values(values, is_staged=has_files, is_row=isinstance(job, InstanceJob))
         trace = observer.trace() if task._is_traced(job.directives) else None
         self.is_staged = has_files
         self.begin(attempt)
         action, raised = body()
         observer.record_versions([_python_parts(task)] if self.is_cached else ())
-        self.configured_paths = observer.recording.configured_paths
+        if has_files:
+            self.configured_paths = observer.recording.configured_paths
         record = observer.end()
         self.has_executed = True
         outcome = self.check_folders(record) if job.folders else PLAIN

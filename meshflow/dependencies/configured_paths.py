@@ -10,8 +10,7 @@ import os
 from collections.abc import Collection, Iterator, Sequence
 from itertools import islice
 
-from meshflow.dependencies import states
-from meshflow.dependencies.named_files import NamedFiles, has_absolute_path, read_text
+from meshflow.dependencies.named_files import NamedFiles, has_absolute_path, names_in, read_text
 from meshflow.dependencies.path_words import MAX_SETTINGS, is_small, names_home, words_of
 from meshflow.dependencies.paths import dependency_name, with_parents
 from meshflow.dependencies.recording import DeclaredFiles, Recording, ScriptUse
@@ -31,7 +30,7 @@ def record_paths(
         return
     use = ScriptUse("", tuple(scripts), tuple(inline_code), arguments=(), may_use_any_file=False)
     words = words_of(use, settings, sheets=(), starts=())
-    search = _Search(named, recording.declared_files, words.names - {"", ".", ".."})
+    search = _Search(named, recording.declared_files, words.names - {""})
     paths = [path for path in sorted(words.absolute | words.files) if search.is_unobserved(path)]
     parts = (part for path in paths for part in search.undeclared_parts(path))
     recording.configured_paths |= dict.fromkeys(paths)
@@ -49,7 +48,7 @@ class _Search:
         self._with_declared = {parent for path in self._declared for parent in with_parents(path)}
         watched = (path for path in named.paths if path.count("/") > 1)
         self._observed = {*watched, *named.code, *named.logs} - {declared.top}
-        self._names = sorted(names)
+        self._names = names
 
     def is_unobserved(self, path: str) -> bool:
         return bool(dependency_name(path)) and self._observed.isdisjoint(with_parents(path))
@@ -60,5 +59,6 @@ class _Search:
         if path not in self._with_declared:
             yield path
         elif depth < _MAX_DEPTH:
-            for part in filter(states.status_of, (f"{path}/{name}" for name in self._names)):
-                yield from self.undeclared_parts(part, depth + 1)
+            for name in names_in(path):
+                if name in self._names or name.partition(".")[0] in self._names:
+                    yield from self.undeclared_parts(f"{path}/{name}", depth + 1)

@@ -270,9 +270,11 @@ class Observer:
                 self._tracker().record_import(name, (), is_new=False)
                 self._code.references[Dependency(Kind.MODULE, name, "", REFERENCE)] = None
 
-    def record_values(self, values: Sequence[object], *, is_staged: bool = False) -> None:
+    def record_values(self, values: Sequence[object], *, is_staged: bool = False, is_row: bool = False) -> None:
         """The task gets these values. `is_staged`: its relative paths lead into a new folder."""
         self._values, self._is_staged, self._path = values, is_staged, environment().get(b"PATH", b"")
+        if self._recording is not None:
+            self._recording.is_row = is_row
 
     def record_versions(self, kept: Sequence[object] = ()) -> None:
         """The task has run. Add the versions of its programs, and of those packages that no earlier task with this code

@@ -24,12 +24,14 @@ _WITH_QUOTED_PATHS = (".py", ".R", ".r", ".jl", ".m", ".pl", ".pm", ".rb", ".js"
 
 _JOIN = re.compile(r"""(["'][\w/ -]+)["']\)?\s*[/,]\s*f?["']""")
 """The gap between two parts of a path, as in `"data" / "x.csv"`."""
-_HOME = re.compile(r"""\bPath[.]home\(\)\s*/\s*f?(["'])|\bexpanduser\(["']~["']\)\s*,\s*f?(["'])""")
+_HOME = re.compile(r"""(?:\bPath[.]home\(\)|\bexpanduser\(["']~["']\)|["']HOME["'][])])\)?\s*[/,]\s*f?(["'])""")
 """The home folder before the next part of a path, with the quote that begins this part."""
 _SUFFIX = re.compile(r"\.\]?([A-Za-z]\w*)\$?$")
 """The end of a name, also in a regular expression."""
 _PREFIX = re.compile(r"(?<![^/^])([^\W_][\w-]*?)(?:[*?[{%$]|(?<=[_-])$)")
 _OPEN_PART = re.compile(r"[*?[{%$]")
+_ITEM = re.compile(r"^\[?([^][]+)\]?$")
+"""A word at the start or the end of a list."""
 _SETTING = re.compile(r"""\s*"?(\w+)"? *[=:][^;]*""")
 _CONSTANT = re.compile(r"([A-Z][A-Z\d_]*) *(?:=|<-)[^;]*")
 _LETTER = re.compile(r"[^\W\d]")
@@ -116,7 +118,7 @@ def is_small(path: str) -> bool:
 
 def names_home(code: str) -> bool:
     """Whether it joins a path to the home folder."""
-    return ("home()" in code or "expanduser" in code) and bool(_HOME.search(code))
+    return any(word in code for word in ("home()", "expanduser", "HOME")) and bool(_HOME.search(code))
 
 
 def _searches_start(code: str) -> bool:
@@ -150,7 +152,7 @@ def _parents_of(lines: Sequence[str]) -> list[int]:
 
 
 def _strings_in(code: str) -> list[str]:
-    code = _HOME.sub(r"\1\2~/", code)
+    code = _HOME.sub(r"\1~/", code)
     join_count = 1
     while join_count:
         code, join_count = _JOIN.subn(r"\1/", code)
@@ -159,4 +161,5 @@ def _strings_in(code: str) -> list[str]:
 
 def _shell_words_in(text: str) -> list[str]:
     words = filter(_LETTER.search, WORD.findall(text))
-    return [word.removeprefix("-") for word in words]  # As in `${DATA:-data}`.
+    items = (_ITEM.sub(r"\1", word) for word in words)
+    return [word.removeprefix("-") for word in items]  # As in `${DATA:-data}`.

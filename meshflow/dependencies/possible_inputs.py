@@ -31,6 +31,7 @@ _SUBFOLDERS = "/"
 
 _MAX_ENTRIES = 20_000
 _MAX_NAMED_FILES = 100
+_MAX_MISSING = 10
 _MAX_DEPTH = 3
 _FEW_NAMES = 200
 """In a larger folder, a row looks only at the names with one of its arguments."""
@@ -70,6 +71,8 @@ class _Search:
             yield from self._parts_of(folder, is_searched=self._words.searches_start and folder == self._use.folder)
         for folder in filter(_is_data_folder, sorted(self._words.absolute)):
             yield from self._whole(folder, 0)
+        for path in islice(filter(_is_missing, sorted(self._words.absolute)), _MAX_MISSING):
+            yield from _versions_of_path(path, self._sharers)
         unknown = sorted(self._words.files - self._known)
         for path in islice(filter(_is_data_file, unknown), _MAX_NAMED_FILES):
             yield from self._files(*os.path.split(path))
@@ -160,14 +163,26 @@ def versions_of(paths: Iterable[str], run: str) -> list[Dependency]:
 @lru_cache(maxsize=64)
 def _versions_of_path(path: str, sharers: object) -> list[Dependency]:
     if _is_data_file(path):
-        folder, name = os.path.split(path)
-        return [Dependency(Kind.PACKAGE, folder, _digest_of(_files_in(folder, name)), POSSIBLE_INPUTS + name)]
+        return [_version(*os.path.split(path))]
+    if _is_missing(path):
+        return [_version(*os.path.split(path)), _version(path, _ALL)]
     if not _is_data_folder(path) or _NO_RESULT.search(f"/{os.path.basename(path)}"):
         return []
     entries = [*islice(states.walk(path), _MAX_ENTRIES)]
     if len(entries) == _MAX_ENTRIES or any(each.is_symlink() and states.is_folder(each) for each in entries):
         return whole_folder.versions_of(path, sharers)  # The digest would leave out some files.
-    return [Dependency(Kind.PACKAGE, path, _digest_of(_files_in(path, _ALL)), POSSIBLE_INPUTS)]
+    return [_version(path, _ALL)]
+
+
+def _version(folder: str, ending: str) -> Dependency:
+    return Dependency(Kind.PACKAGE, folder, _digest_of(_files_in(folder, ending)), POSSIBLE_INPUTS + ending)
+
+
+def _is_missing(path: str) -> bool:
+    """Whether it may become a file or a folder with data."""
+    if not dependency_name(path).startswith("/") or _NO_RESULT.search(f"/{os.path.basename(path)}"):
+        return False
+    return states.status_of(path) is None
 
 
 def state_of(folder: str, detail: str) -> str:

@@ -308,7 +308,7 @@ def test_a_folder_in_the_settings_of_a_step_that_stays_is_named(project, folder,
 
 
 def test_settings_that_a_step_does_not_use_do_not_move_it(project):  # noqa: F811
-    config = {"paths": {"folder": f"{project.path}/tables"}, "fit": {"order": 3}}
+    config = {"storage": {"table_dir": f"{project.path}/tables"}, "fit": {"order": 3}}
     script = "import json; print(json.load(open('c.json'))['fit']['order'], end='')"
     assert run_configured(project, "", script=script, config=config) == "3"
     assert project.hosts_of("step") == ["other"]

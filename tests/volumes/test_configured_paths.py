@@ -9,6 +9,8 @@ import pytest
 
 import meshflow
 from meshflow.dependencies import possible_inputs
+from meshflow.dependencies.path_words import names_home, words_of
+from meshflow.dependencies.recording import ScriptUse
 from meshflow.dependencies.versions import Versions
 from tests.volumes.pipelines import ran
 from tests.volumes.test_cached_scripts import HEAD, MAY_READ
@@ -156,3 +158,35 @@ def test_settings_that_the_step_gets_without_naming_them_count(client, top, path
 def test_a_search_of_all_folders_names_the_matches_that_the_step_lacks(client, top):
     write(top, {"raw/a.csv": "", "other/b.csv": ""})
     assert "other/b.csv" in notes(run(client, top, step("find . -name '*.csv'", "raw/a.csv")))
+
+
+@pytest.mark.parametrize("is_step", [True, False])
+@pytest.mark.parametrize("name", ["later/gain", "later"])
+def test_a_path_that_appears_later_is_named(client, top, is_step, name):
+    write(top, {"c.yaml": f"folders: [{top.parent}/disk/later, none]", "a.py": "open('c.yaml')"})
+    completed(run(client, top, step("$python a.py") if is_step else "ShellTask('s', '$python a.py', cache=True)()"))
+    write(top.parent / "disk", {name: "1"})
+    assert f"{top.parent}/disk/later" in notes(run(client, top))
+
+
+def test_a_control_sample_beside_the_declared_one_is_named(client, top):
+    write(top.parent, {"disk/raw/blank.csv": "1"})
+    write(top, {"a.py": CONFIG + "control = 'blank'\nprint(Path(config['raw_dir'], control + '.csv').read_text())"})
+    completed(run(client, top, step("$python a.py", f"{top.parent}/disk/raw/a.csv")))
+    write(top.parent, {"disk/raw/blank.csv": "2"})
+    assert f"{top.parent}/disk/raw/blank.csv {MAY_READ}" in notes(run(client, top))
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        'os.path.join(os.environ["HOME"], "data")',
+        'file.path(Sys.getenv("HOME"), "data")',
+        "Path(getenv('HOME')) / 'data'",
+    ],
+)
+def test_the_variable_for_the_home_folder_begins_a_path(tmp_path, code):
+    write(tmp_path, {"a.py": code})
+    use = ScriptUse("", (f"{tmp_path}/a.py",), (), (), may_use_any_file=False)
+    assert names_home(code)
+    assert words_of(use, (), (), ()).absolute == {os.path.expanduser("~/data")}
