@@ -183,9 +183,9 @@ class _Reader:
         program, *rest = started
         name = os.path.basename(program)
         if name in ("cd", "pushd") and rest:
-            self.found.folders.update(dict.fromkeys(self.found.folders_of(rest[0])))
+            self._enter(rest[0])
         if name == "tar" and "-C" in rest[:-1]:
-            self.found.folders.update(dict.fromkeys(self.found.folders_of(rest[rest.index("-C") + 1])))
+            self._enter(rest[rest.index("-C") + 1])
         if program in _NON_READING:
             return
         if name == "tee" and "-a" in rest:
@@ -203,6 +203,11 @@ class _Reader:
         for argument in arguments:
             if argument.text is not text and argument.text is not program:
                 self._add_argument(argument)
+
+    def _enter(self, folder: str) -> None:
+        if self._script and folder.startswith("$_/.."):  # As in `$(dirname "$0")/..`.
+            folder = folder.replace("$_", os.path.dirname(self._script), 1)
+        self.found.folders.update(dict.fromkeys(self.found.folders_of(folder)))
 
     def _add_interpreted(self, words: Sequence[str]) -> str | None:
         """Add what a shell or Python among these words runs. Returns the word that is the text of a shell."""

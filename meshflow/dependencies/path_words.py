@@ -15,11 +15,12 @@ from meshflow.dependencies.recording import ScriptUse
 from meshflow.dependencies.scripts import _COMMENT
 
 MAX_SETTINGS = 20
+COMPILED = (".c", ".cc", ".cpp", ".h", ".f", ".f90", ".F90")
 
 _MAX_SETTINGS_BYTES = 32 * 1024
 _MAX_WORDS = 5000
 _MAX_WITH_PREFIX = 10
-_WITH_QUOTED_PATHS = (".py", ".R", ".r", ".jl", ".m", ".pl", ".pm", ".rb", ".js", ".sql")
+_WITH_QUOTED_PATHS = (".py", ".R", ".r", ".jl", ".m", ".pl", ".pm", ".rb", ".js", ".sql", *COMPILED)
 """In shells, makefiles and settings, any word may be a path."""
 
 _JOIN = re.compile(r"""(["'][\w/ -]+)["']\)?\s*[/,]\s*f?["']""")

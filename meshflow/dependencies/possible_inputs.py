@@ -18,7 +18,7 @@ from pathlib import PurePath
 from meshflow.dependencies import states, whole_folder
 from meshflow.dependencies.joined_paths import LEVELS
 from meshflow.dependencies.named_files import SCRIPTS, SETTINGS, names_in
-from meshflow.dependencies.path_words import MAX_SETTINGS, is_small, words_of
+from meshflow.dependencies.path_words import COMPILED, MAX_SETTINGS, is_small, words_of
 from meshflow.dependencies.paths import dependency_name
 from meshflow.dependencies.recording import Recording, ScriptUse
 from meshflow.hashes import blake2b
@@ -40,7 +40,7 @@ _HASHED_BYTES = 16 * 1024 * 1024
 """After so much, files are known by their size and time."""
 _HASHED_OUTPUTS = 100
 _SHEETS = (".csv", ".tsv")
-_FURTHER_CODE = ("/Makefile", "/makefile", ".mk", ".sql")
+_FURTHER_CODE = ("/Makefile", "/makefile", ".mk", ".sql", *COMPILED)
 _NO_RESULT = re.compile(r"[/.](?:logs?|tmp|err)(?:/|$)")
 
 

@@ -442,3 +442,20 @@ def test_a_folder_in_an_option_is_followed(client, top, command):
     write(top.parent, {"shared/k.h": "second"})
     completed(run(client, top))
     assert outputs(top)["o"].strip() == b"second"
+
+
+def test_a_script_that_enters_the_folder_above_its_own_follows_the_files_there(client, top):
+    write(top.parent, {"shared/gain": "1", "study/a.sh": 'cd "$(dirname "$0")/.."\ncat shared/gain'})
+    completed(run(client, top, cached("bash a.sh > out/o")))
+    write(top.parent, {"shared/gain": "2"})
+    completed(run(client, top))
+    assert outputs(top) == {"o": b"2"}
+
+
+@pytest.mark.skipif(shutil.which("gcc") is None, reason="gcc is not installed")
+def test_a_file_that_the_source_of_a_compiled_program_names_is_named(client, top):
+    source = '#include <stdio.h>\nint main() { putchar(getc(fopen("../shared/gain", "r"))); }'
+    write(top.parent, {"shared/gain": "1", "study/sim.c": source})
+    completed(run(client, top, cached("gcc -o sim sim.c && ./sim > out/o")))
+    write(top.parent, {"shared/gain": "2"})
+    assert f"{top.parent}/shared/gain {MAY_READ}" in notes(run(client, top))
