@@ -3,6 +3,7 @@
 import re
 import sys
 from contextlib import suppress
+from functools import lru_cache
 from itertools import islice
 
 from meshflow.interpreter.loaded_modules import file_of, is_installed
@@ -23,7 +24,16 @@ _HARMLESS = frozenset(
     )
 )
 """Packages whose compiled code opens no files of the user."""
-_EXTENSION = re.compile(rb"(?:-packages/(\w+)\S*|/(?!lib-dynload/)[^/\s]+/\w+)\.(?:cpython-[\w-]+|abi3)\.so$", re.M)
+_OBSERVED = frozenset(
+    (
+        *("pandas", "scipy", "matplotlib", "sklearn", "skimage", "statsmodels", "astropy", "Bio", "PIL", "shapely"),
+        *("h5py", "pyarrow", "polars", "torch", "jaxlib", "sqlalchemy", "bson", "pymongo", "psutil", "regex"),
+    )
+)
+"""Further packages that open no files, or whose usual readers pass each path through functions that are observed."""
+_EXTENSION = re.compile(
+    rb"(?:-packages/(\w+)\S*|/(?!lib-dynload/|\w+-packages/)[^/\s]+/\w+)\.(?:cpython-[\w-]+|abi3)\.so$", re.M
+)
 
 
 class CompiledPackages:
@@ -45,6 +55,17 @@ class CompiledPackages:
             self._count = len(sys.modules)
             files = (file_of(sys.modules.get(name)) for name in names if name.partition(".")[0] not in self._ignored)
             if any(file and (is_installed(file) or not file.endswith(".py")) for file in files):  # A check takes 2 ms.
-                with suppress(OSError), open("/proc/self/maps", "rb") as maps:
-                    self._are_loaded = any(top.decode() not in _HARMLESS for top in _EXTENSION.findall(maps.read()))
+                self._are_loaded = not _loaded_packages(self._count) <= _HARMLESS
         return self._are_loaded
+
+    def readers(self) -> frozenset[str]:
+        """The loaded packages that may open files whose paths the observer never sees."""
+        return _loaded_packages(len(sys.modules)) - _HARMLESS - _OBSERVED if self.are_loaded() else frozenset()
+
+
+@lru_cache(maxsize=1)
+def _loaded_packages(_module_count: int) -> frozenset[str]:
+    """Those with extension modules. `_duckdb` stands for `duckdb`, and an empty name for the user's own."""
+    with suppress(OSError), open("/proc/self/maps", "rb") as maps:
+        return frozenset(top.decode().removeprefix("_") for top in _EXTENSION.findall(maps.read()))
+    return frozenset()

@@ -1,4 +1,5 @@
-"""The absolute paths that a command's settings name, or that its scripts join to the home folder.
+"""The absolute paths that a command's settings name, or that its scripts join to the home folder. For a function with
+compiled readers, also those in its code (`compiled_readers.py`).
 
 A step gets no copy of them, so only these words show that it may use them (`possible_inputs.py`).
 
@@ -11,9 +12,9 @@ from collections.abc import Collection, Iterator, Sequence
 from itertools import islice
 
 from meshflow.dependencies.named_files import NamedFiles, has_absolute_path, names_in, read_text
-from meshflow.dependencies.path_words import MAX_SETTINGS, is_small, names_home, words_of
+from meshflow.dependencies.path_words import MAX_SETTINGS, PathWords, is_small, names_home, words_of
 from meshflow.dependencies.paths import dependency_name, with_parents
-from meshflow.dependencies.recording import DeclaredFiles, Recording, ScriptUse
+from meshflow.dependencies.recording import Recording, ScriptUse, StepPaths
 
 _MAX_CANDIDATES = 100
 _MAX_PATHS = 20
@@ -23,14 +24,23 @@ _MAX_DEPTH = 3
 def record_paths(
     recording: Recording, named: NamedFiles, scripts: Sequence[str], inline_code: Sequence[str], settings: Sequence[str]
 ) -> None:
-    """Add those that are not dependencies already. This host may lack them."""
-    small = islice(filter(is_small, islice(settings, _MAX_CANDIDATES)), MAX_SETTINGS)
-    settings = [path for path in small if _may_name_path(read_text(path))]
+    """As `record_words`, for a command."""
+    settings = settings_with_paths(settings)
     if not settings and not any(names_home(read_text(path)) for path in scripts):
         return
     use = ScriptUse("", tuple(scripts), tuple(inline_code), arguments=(), may_use_any_file=False)
-    words = words_of(use, settings, sheets=(), starts=())
-    search = _Search(named, recording.declared_files, words.names - {""})
+    record_words(recording, named, words_of(use, settings, sheets=(), starts=()))
+
+
+def settings_with_paths(candidates: Sequence[str]) -> list[str]:
+    """Those of these files that are small, and may name an absolute path."""
+    small = islice(filter(is_small, islice(candidates, _MAX_CANDIDATES)), MAX_SETTINGS)
+    return [path for path in small if _may_name_path(read_text(path))]
+
+
+def record_words(recording: Recording, named: NamedFiles, words: PathWords) -> None:
+    """Add the paths that are not dependencies already. This host may lack them."""
+    search = _Search(named, recording.step_paths, words.names - {""})
     paths = [path for path in sorted(words.absolute | words.files) if search.is_unobserved(path)]
     parts = (part for path in paths for part in search.undeclared_parts(path))
     recording.configured_paths |= dict.fromkeys(paths)
@@ -42,7 +52,7 @@ def _may_name_path(settings: str) -> bool:
 
 
 class _Search:
-    def __init__(self, named: NamedFiles, declared: DeclaredFiles, names: Collection[str]) -> None:
+    def __init__(self, named: NamedFiles, declared: StepPaths, names: Collection[str]) -> None:
         keys = [key for key in (*map(str, declared.keys), *declared.output_prefixes) if key.strip("./")]
         self._declared = {os.path.normpath(os.path.join(f"{declared.top}/", key)) for key in keys}
         self._with_declared = {parent for path in self._declared for parent in with_parents(path)}

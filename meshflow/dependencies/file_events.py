@@ -334,8 +334,11 @@ def _record_command(recording: Recording, words: Sequence[str], folder: str, env
     absolute = os.path.normpath(folder) if folder[:1] == "/" and "/.." not in folder else absolute_path(folder)
     referenced = commands.parse_command(words, absolute, environment)
     is_step = WORKING_FOLDER in absolute  # A step has got the files of its scripts as inputs.
-    if is_step or not _record_scripts(recording, referenced, words, absolute):
+    use = None if is_step else _script_use(referenced, words, absolute)
+    if use is None:
         _record_configured_paths(recording, referenced, words)
+    else:
+        _record_script_use(recording, referenced, use)
     recording.add_command(referenced, absolute)
     recording.add_versions(referenced, environment)
     if recording.is_traced and referenced.code:
@@ -356,31 +359,34 @@ def _record_command(recording: Recording, words: Sequence[str], folder: str, env
         recording.events.extend(modules.snapshot_modules(CodeVersion.active()))
 
 
-def _record_scripts(recording: Recording, referenced: NamedFiles, words: Sequence[str], folder: str) -> bool:
-    """Returns whether the command has any code that may compute paths."""
+def _script_use(referenced: NamedFiles, words: Sequence[str], folder: str) -> ScriptUse | None:
+    """None: the command has no code that may compute paths."""
     scripts = tuple([path for path in referenced.code if dependency_name(path).startswith("/")])
-    for script in [path for path in scripts if path.endswith(_WITH_JOINED_PATHS)]:
-        from meshflow.dependencies.joined_paths import add_joined_paths  # Few commands need it.
-
-        add_joined_paths(referenced, script, folder)
     texts = [text for word in words[1:] for text in _as_written(word)]
     inline_code = tuple([text for text in texts if _CODE.search(text)])
     may_use_any_file = bool(scripts) or referenced.has_unnamed_files
     if not (may_use_any_file or inline_code):
-        return False
+        return None
     arguments = [word for word in WORD.findall(" ".join(texts)) if word[0] != "-" and not word.endswith(SCRIPTS)]
-    recording.script_uses[ScriptUse(folder, scripts, inline_code, tuple(arguments), may_use_any_file)] = None
+    return ScriptUse(folder, scripts, inline_code, tuple(arguments), may_use_any_file)
+
+
+def _record_script_use(recording: Recording, referenced: NamedFiles, use: ScriptUse) -> None:
+    for script in [path for path in use.scripts if path.endswith(_WITH_JOINED_PATHS)]:
+        from meshflow.dependencies.joined_paths import add_joined_paths  # Few commands need it.
+
+        add_joined_paths(referenced, script, use.folder)
+    recording.script_uses[use] = None
     if recording.is_row:
         from meshflow.dependencies.row_files import narrow_to_row  # Few commands need it.
 
-        recording.possible_paths |= dict.fromkeys(narrow_to_row(referenced, arguments))
-    return True
+        recording.possible_paths |= dict.fromkeys(narrow_to_row(referenced, use.arguments))
 
 
 def _record_configured_paths(recording: Recording, referenced: NamedFiles, words: Sequence[str]) -> None:
     scripts = [path for path in referenced.code if commands.is_own(path)]
     named = [path for path in referenced.paths if path.endswith(SETTINGS if scripts else CONFIGURATIONS)]
-    staged = [path for path in recording.declared_files.staged if path.endswith(CONFIGURATIONS)]
+    staged = [path for path in recording.step_paths.given if path.endswith(CONFIGURATIONS)]
     settings = [*filter(commands.is_own, dict.fromkeys([*named, *staged]))]
     if scripts or settings:
         from meshflow.dependencies.configured_paths import record_paths  # Few commands need it.

@@ -32,6 +32,12 @@ def texts_in(values: Iterable[object], *, has_code: bool = False) -> list[str]:
     return [*dict.fromkeys(map(str, texts))]
 
 
+def identifiers_in(functions: Iterable[object]) -> list[str]:
+    """The names of the attributes and globals that the user's code in these functions uses."""
+    codes = (each for each in _reachable(functions, True) if type(each) is CodeType)
+    return [*dict.fromkeys(name for code in codes for name in code.co_names)]
+
+
 def packages_in(values: Iterable[object]) -> list[str]:
     """The installed packages to which these values, and the user's functions among them, refer."""
     names = set[object]()

@@ -279,7 +279,10 @@ class Observer:
     def record_versions(self, kept: Sequence[object] = ()) -> None:
         """The task has run. Add the versions of its programs, and of those packages that no earlier task with this code
         has recorded. If its result will be `kept`, these are its parts, and all packages count."""
-        if self._recording is not None and (kept or self._packages or self._code.packages or self._recording.programs):
+        recording = self._recording
+        if recording is None:
+            return
+        if kept or self._packages or self._code.packages or recording.programs or recording.possible_paths:
             self._handle(self._record_versions, (kept,))
 
     def _record_versions(self, recording: Recording, _: object, kept: Sequence[object]) -> None:
@@ -290,10 +293,10 @@ class Observer:
         recording.events += self.versions.of(names)
         for code, packages, path in recording.programs:
             recording.events += self.versions.of_command(code, packages, path, os.fsdecode(self._path) or os.defpath)
-        if kept and not self._is_staged and "duckdb" in names:
-            from meshflow.dependencies import queries  # Few tasks need it.
+        if kept and not self._is_staged and (readers := self._compiled.readers()):
+            from meshflow.dependencies import compiled_readers  # Few tasks need it.
 
-            recording.script_uses[queries.use_of(self._functions, self._values)] = None
+            compiled_readers.record_function(recording, self._functions, self._values, names, readers)
         if kept and recording.script_uses:
             from meshflow.dependencies import possible_inputs  # Only cached scripts need it.
 
@@ -302,6 +305,19 @@ class Observer:
             from meshflow.dependencies import possible_inputs  # Few commands need it.
 
             recording.events += possible_inputs.versions_of(recording.possible_paths, self._run)
+
+    def record_step_call(self, function: object, arguments: Sequence[object]) -> None:
+        """The function of a step has returned or raised, and no output is published yet."""
+        if self._recording is not None and self._compiled.are_loaded():
+            self._handle(self._record_step_call, (function, arguments))
+
+    def _record_step_call(self, recording: Recording, _: object, function: object, arguments: Sequence[object]) -> None:
+        if readers := self._compiled.readers():
+            from meshflow.dependencies import compiled_readers  # Few tasks need it.
+
+            compiled_readers.record_step(
+                recording, function, arguments, [*self._code.packages, *self._packages], readers
+            )
 
     def _code_packages(self) -> dict[str, str | None]:
         known = {} if self._code is _NO_CODE else self._code.packages

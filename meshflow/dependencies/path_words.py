@@ -122,6 +122,11 @@ def names_home(code: str) -> bool:
     return any(word in code for word in ("home()", "expanduser", "HOME")) and bool(_HOME.search(code))
 
 
+def whole_word_pattern(values: Iterable[str]) -> re.Pattern[str]:
+    """Finds any of these values where no letter or digit is next to it."""
+    return re.compile(rf"(?<![^\W_])(?:{'|'.join(map(re.escape, values))})(?![^\W_])")
+
+
 def _searches_start(code: str) -> bool:
     return bool(_SEARCH_IN_SHELL.search(code) or (_LISTING.search(code) and _START_FOLDER.search(code)))
 

@@ -18,7 +18,7 @@ from pathlib import PurePath
 from meshflow.dependencies import states, whole_folder
 from meshflow.dependencies.joined_paths import LEVELS
 from meshflow.dependencies.named_files import SCRIPTS, SETTINGS, names_in
-from meshflow.dependencies.path_words import COMPILED, MAX_SETTINGS, is_small, words_of
+from meshflow.dependencies.path_words import COMPILED, MAX_SETTINGS, is_small, whole_word_pattern, words_of
 from meshflow.dependencies.paths import dependency_name
 from meshflow.dependencies.recording import Recording, ScriptUse
 from meshflow.hashes import blake2b
@@ -122,7 +122,7 @@ class _Search:
         """Those that have one of the arguments as a whole word."""
         if not self._row_words:
             return []
-        pattern = re.compile(rf"(?<![^\W_])(?:{'|'.join(map(re.escape, self._row_words))})(?![^\W_])")
+        pattern = whole_word_pattern(self._row_words)
         return [path for path in paths if pattern.search(os.path.splitext(path.removeprefix(self._use.folder))[0])]
 
     def _state(self, folder: str, ending: str) -> str:
@@ -166,12 +166,18 @@ def _versions_of_path(path: str, sharers: object) -> list[Dependency]:
         return [_version(*os.path.split(path))]
     if _is_missing(path):
         return [_version(*os.path.split(path)), _version(path, _ALL)]
-    if not _is_data_folder(path) or _NO_RESULT.search(f"/{os.path.basename(path)}"):
+    if not may_be_input_folder(path):
         return []
     entries = [*islice(states.walk(path), _MAX_ENTRIES)]
     if len(entries) == _MAX_ENTRIES or any(each.is_symlink() and states.is_folder(each) for each in entries):
         return whole_folder.versions_of(path, sharers)  # The digest would leave out some files.
-    return [_version(path, _ALL)]
+    files = [each.path for each in entries if not states.is_folder(each) and _has_data_name(each.path)]
+    return [Dependency(Kind.PACKAGE, path, _digest_of(files), POSSIBLE_INPUTS + _ALL)]
+
+
+def may_be_input_folder(path: str) -> bool:
+    """Whether `versions_of` has a version for it."""
+    return _is_data_folder(path) and not _NO_RESULT.search(f"/{os.path.basename(path)}")
 
 
 def _version(folder: str, ending: str) -> Dependency:

@@ -9,11 +9,10 @@ from itertools import islice
 from meshflow.dependencies import file_events
 from meshflow.dependencies.literals import texts_in
 from meshflow.dependencies.paths import absolute_path
-from meshflow.dependencies.recording import Recording, ScriptUse
+from meshflow.dependencies.recording import Recording
 from meshflow.protocol.dependencies import Dependency, Kind
 
 _MAX_MATCHES = 1000
-_MAX_ARGUMENTS = 100
 _MAX_QUERY_LENGTH = 100_000
 _SOURCES = re.compile(
     r"(?i)(?:\b(?:from|join|attach)\s+|\b(?:read_\w+|\w+_scan)\(\s*\[?\s*)((?:'[^'\n]*'\s*,\s*)*'[^'\n]*'?)"
@@ -28,16 +27,6 @@ def patterns_in(values: Iterable[object], *, has_code: bool = False) -> list[str
     sources = (source for text in texts for source in _SOURCES.findall(text[:_MAX_QUERY_LENGTH]))
     quoted = (found for source in sources for found in _QUOTED.findall(source))
     return [*dict.fromkeys(path if end else f"{path}*" for path, end in quoted if _is_path(path))]
-
-
-def use_of(functions: Iterable[object], values: Iterable[object]) -> ScriptUse:
-    """All texts from which a task that has ended may have built its queries."""
-    constants = tuple([text[:_MAX_QUERY_LENGTH] for text in texts_in(functions, has_code=True)])
-    arguments = tuple([text[:_MAX_QUERY_LENGTH] for text in islice(texts_in(values), _MAX_ARGUMENTS)])
-    texts = (*constants, *arguments)
-    return ScriptUse(
-        os.getcwd(), scripts=(), inline_code=texts, arguments=arguments, may_use_any_file=True, values=texts
-    )
 
 
 def record_matches(recording: Recording, pattern: str) -> None:

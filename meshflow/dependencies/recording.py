@@ -65,7 +65,7 @@ class ScriptUse(NamedTuple):
     """Further texts that may be parts of paths."""
 
 
-class DeclaredFiles(NamedTuple):
+class StepPaths(NamedTuple):
     """The files of the running step (`configured_paths.py`)."""
 
     top: str = ""
@@ -74,7 +74,7 @@ class DeclaredFiles(NamedTuple):
     """Its inputs and outputs."""
     output_prefixes: Sequence[str] = ()
     """The fixed starts of the outputs of all steps in its workflow."""
-    staged: Iterable[str] = ()
+    given: Iterable[str] = ()
     """The files that it gets in its working folder, also undeclared ones."""
 
 
@@ -95,11 +95,11 @@ class Recording:
         self.script_uses: dict[ScriptUse, None] = {}
         self.is_row = False
         """Whether it is an instance of a map."""
-        self.declared_files = DeclaredFiles()
+        self.step_paths = StepPaths()
         self.configured_paths: dict[str, None] = {}
-        """What the settings of its commands name. Nobody observes what they read or write there."""
+        """What its settings name. Nobody observes what programs and compiled code read or write there."""
         self.possible_paths: dict[str, None] = {}
-        """Further files and folders that its commands may use (`possible_inputs.py`)."""
+        """Further files and folders that they may use (`possible_inputs.py`)."""
         self.has_known_modules = False
         """Whether its programs are known to import only the modules that they name."""
         self.named_paths: list[str] = []

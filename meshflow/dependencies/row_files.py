@@ -2,12 +2,12 @@
 
 Each row would otherwise depend on the files of all rows, and the map would take quadratic time.
 
-Invariant: the files that a row no longer depends on are possible inputs (`possible_inputs.py`).
+Invariant: the files that a row no longer depends on are possible inputs (`possible_inputs.py`). So a folder that
+cannot be one, such as `.cache` or `logs`, is never narrowed.
 """
 
 import glob
 import os
-import re
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from functools import lru_cache
@@ -15,7 +15,9 @@ from itertools import islice
 
 from meshflow.dependencies import states
 from meshflow.dependencies.named_files import NamedFiles, names_in
+from meshflow.dependencies.path_words import whole_word_pattern
 from meshflow.dependencies.paths import dependency_name
+from meshflow.dependencies.possible_inputs import may_be_input_folder
 
 _FEW_FILES = 200
 _MAX_VALUES = 20
@@ -56,7 +58,9 @@ def _folders_if_large(pattern: str, _period: float) -> list[str]:
     if len(matches) <= _FEW_FILES:
         return []
     folders = sorted({*map(os.path.dirname, matches)})
-    return folders if len(folders) <= _MAX_FOLDERS else [os.path.commonpath(folders)]
+    if len(folders) > _MAX_FOLDERS:
+        folders = [os.path.commonpath(folders)]
+    return folders if all(map(may_be_input_folder, folders)) else []
 
 
 def _filled(pattern: str, values: Iterable[str]) -> Iterator[str]:
@@ -68,12 +72,13 @@ def _filled(pattern: str, values: Iterable[str]) -> Iterator[str]:
 
 
 def _is_large_folder(path: str) -> bool:
-    return bool(dependency_name(path)) and path.count("/") > 1 and len(names_in(path)) > _FEW_FILES
+    is_large = bool(dependency_name(path)) and path.count("/") > 1 and len(names_in(path)) > _FEW_FILES
+    return is_large and may_be_input_folder(path)
 
 
 def _names_with(values: Sequence[str], names: Sequence[str]) -> list[str]:
     """Those that have a value as a whole word, apart from their suffixes."""
-    pattern = re.compile(rf"(?<![^\W_])(?:{'|'.join(map(re.escape, values))})(?![^\W_])")
+    pattern = whole_word_pattern(values)
     candidates = {name: None for value in values for name in names if value in name}
     return [name for name in candidates if pattern.search(name.partition(".")[0])]
 

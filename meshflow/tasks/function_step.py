@@ -117,7 +117,11 @@ class FunctionStep(Step):
             printing_to(log),
             plot_settings.applied_from(folder),
         ):
-            action = action_of(self.name, self._function(*bound.args, **bound.kwargs, **injected))
+            try:
+                action = action_of(self.name, self._function(*bound.args, **bound.kwargs, **injected))
+            finally:
+                if folder is not None:
+                    observer.record_step_call(self._function, [bound.arguments])
         returned = action.data[RETURNED]
         if folder is not None and (top := folder_of(self._volume)) is not None:
             returned = moved_paths(returned, str(folder), top)

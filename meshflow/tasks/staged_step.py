@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO, TypeVar
 
 from meshflow.config.spelling import unspelled
 from meshflow.dependencies.observer import observer
-from meshflow.dependencies.recording import DeclaredFiles
+from meshflow.dependencies.recording import StepPaths
 from meshflow.errors import UsageError
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.task_data import MultiTaskData, TaskData
@@ -383,11 +383,11 @@ class StagedStep(CallableStep):
             staging.may_repeat = may_repeat
         staging.owned = self._owned_trees(files)
         staging.find_implicit = self._implicit_search(files, data, store)
-        observer.recording.declared_files = DeclaredFiles(
+        observer.recording.step_paths = StepPaths(
             top=folder_of(self._volume) or "",
             keys=[*files.inputs, *files.outputs],
             output_prefixes=_prefixes_of(self._project_outputs or ()),
-            staged=staging.input_paths,
+            given=staging.input_paths,
         )
         environments = self._used_environments
         with (

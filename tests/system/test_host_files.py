@@ -300,6 +300,26 @@ def test_a_step_whose_settings_name_a_folder_moves(project, folder, inputs, expe
     assert not [name for name in project.files("other") if name.endswith("/z")]
 
 
+COMPILED_READER = (
+    "import duckdb, json; folder = json.load(open('c.json'))['folder']; "
+    "result = duckdb.sql(f\"select content from read_text('{folder}/t')\").fetchall()[0][0]"
+)
+
+
+@pytest.mark.parametrize("has_copy", [False, True], ids=["no folder", "outdated copy"])
+@pytest.mark.parametrize("folder", ["tables", "../tables"])
+def test_a_function_whose_compiled_code_reads_such_a_folder_moves(project, folder, has_copy):  # noqa: F811
+    pytest.importorskip("duckdb")
+    source = STEP.format(code=COMPILED_READER, queue="task", is_script=False, inputs=["c.json"])
+    config = FILES | {"c.json": json.dumps({"folder": os.path.normpath(f"{project.path}/{folder}")})}
+    project.create(source, config | {f"{folder}/t": "new"})
+    if has_copy:
+        project.create(source, config | {f"{folder}/t": "old"}, host="other")
+    project.submit(first_on_other=["step"])
+    assert project.files()["project/out"] == b"new"
+    assert f"({folder})" in project.said
+
+
 @pytest.mark.parametrize(("folder", "queue"), [("~/configured", "task"), ("tables", "far")])
 def test_a_folder_in_the_settings_of_a_step_that_stays_is_named(project, folder, queue):  # noqa: F811
     run_configured(project, folder, queue=queue)

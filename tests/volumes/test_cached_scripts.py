@@ -10,6 +10,7 @@ import pytest
 import meshflow
 from meshflow.dependencies.path_words import words_of
 from meshflow.dependencies.recording import ScriptUse
+from tests.skips import needs, needs_program
 from tests.volumes.pipelines import ran
 from tests.volumes.test_implicit_inputs import notes, outputs, run
 from tests.volumes.test_project_scripts import completed, packed, write
@@ -392,6 +393,24 @@ def test_the_other_files_of_such_a_row_are_named_also_outside_the_project(client
     assert f"{raw}/ {MAY_READ}" in notes(run(client, top))
 
 
+def test_a_retry_of_such_a_row_notices_the_other_files_without_the_cache(client, top):
+    write(top, {"scripts/a.sh": "D=in; cat $D/$1.csv $D/$(echo s9).csv", **{f"in/s{n}.csv": "a" for n in range(300)}})
+    done = completed(run(client, top, "ShellTask('s', 'bash scripts/a.sh $s > out/o').map([{'s': 's1'}])"))
+    write(top, {"in/s9.csv": "edited"})
+    completed(done.retry(remake=True))
+    assert outputs(top) == {"o": b"aedited"}
+
+
+@pytest.mark.parametrize("folder", [".raw", "logs"])
+def test_a_row_depends_on_all_files_of_a_folder_that_gets_no_version(client, top, folder):
+    text = f"D={folder}; cat $D/$1.csv $D/$(echo s9).csv"
+    write(top, {"scripts/a.sh": text, **{f"{folder}/s{n}.csv": "a" for n in range(300)}})
+    completed(run(client, top, "ShellTask('s', 'bash scripts/a.sh $s > out/o', cache=True).map([{'s': 's1'}])"))
+    write(top, {f"{folder}/s9.csv": "edited"})
+    completed(run(client, top))
+    assert outputs(top) == {"o": b"aedited"}
+
+
 @pytest.mark.parametrize("text", ["D=ref; cat $D/$(echo r7).csv", "cat ref/$(echo r7).csv"])
 def test_a_row_depends_on_all_of_many_files_if_none_is_its_own(client, top, text):
     write(top, {"scripts/a.sh": text, **{f"ref/r{n}.csv": "" for n in range(300)}})
@@ -436,7 +455,7 @@ def test_a_removed_output_beside_the_project_is_made_again(client, top, name, te
 @pytest.mark.parametrize("command", ["tar -C .. -cf - shared | tar -xOf -", "cpp -P -I../shared in.c"])
 def test_a_folder_in_an_option_is_followed(client, top, command):
     if shutil.which(command.split()[0]) is None:
-        pytest.skip("cpp is not installed")
+        pytest.skip(needs("cc"))
     write(top.parent, {"shared/k.h": "first", "study/in.c": '#include "k.h"'})
     completed(run(client, top, cached(f"{command} > out/o")))
     write(top.parent, {"shared/k.h": "second"})
@@ -452,10 +471,10 @@ def test_a_script_that_enters_the_folder_above_its_own_follows_the_files_there(c
     assert outputs(top) == {"o": b"2"}
 
 
-@pytest.mark.skipif(shutil.which("gcc") is None, reason="gcc is not installed")
+@needs_program("cc")
 def test_a_file_that_the_source_of_a_compiled_program_names_is_named(client, top):
     source = '#include <stdio.h>\nint main() { putchar(getc(fopen("../shared/gain", "r"))); }'
     write(top.parent, {"shared/gain": "1", "study/sim.c": source})
-    completed(run(client, top, cached("gcc -o sim sim.c && ./sim > out/o")))
+    completed(run(client, top, cached("cc -o sim sim.c && ./sim > out/o")))
     write(top.parent, {"shared/gain": "2"})
     assert f"{top.parent}/shared/gain {MAY_READ}" in notes(run(client, top))

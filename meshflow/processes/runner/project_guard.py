@@ -183,7 +183,7 @@ class ProjectGuard:
             own = [each for each in paths if self._is_of_project(each)]
             self._changed_in_copy |= dict.fromkeys(written_paths(own))
             written = [Dependency(Kind.WROTE, path) for path in self._changed_in_copy]
-            self._found = self._found or next(self._project_files([*written, *paths]), "")
+            self._found = self._found or next(self._project_files([*written, *paths]), "") or self._possible_path()
 
     def _note_search_path(self) -> None:
         """An import leaves no event if the host lacks the module."""

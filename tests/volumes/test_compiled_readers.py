@@ -1,0 +1,120 @@
+"""A kept function is never reused without a note after an edit of a file that its compiled code has opened."""
+
+import os
+
+import pytest
+
+import meshflow
+from tests.volumes.pipelines import ran
+from tests.volumes.test_cached_scripts import MAY_READ
+from tests.volumes.test_implicit_inputs import notes, outputs, run
+from tests.volumes.test_project_scripts import completed, packed, write
+
+pytestmark = pytest.mark.system
+netCDF4 = pytest.importorskip("netCDF4")
+
+FLOW = """
+import json, os, types
+from pathlib import Path
+import helper
+from meshflow import task, workflow
+
+CONFIG = json.loads(Path("config.json").read_text())
+REF = {ref!r}
+
+@task({files})
+def read(name, folder):
+    {code}
+    Path("out/o").write_text(str(value))
+
+@workflow(cache=True)
+def main():
+    read("a", {argument!r})
+"""
+HELPER = """
+def value_in(name):
+    import netCDF4
+    return netCDF4.Dataset(f"{ref}/{{name}}.nc").value
+"""
+STEP = "inputs=['in.txt'], outputs=['out/o']"
+READ = "import netCDF4; value = netCDF4.Dataset(f'{folder}/{name}.nc').value"
+CODES = {
+    "settings": f"folder = json.load(open('config.json'))['ref_dir']; {READ}",
+    "attribute": f"folder = types.SimpleNamespace(**json.load(open('config.json'))).ref_dir; print('order'); {READ}",
+    "global settings": f"folder = CONFIG['ref_dir']; {READ}",
+    "constant": f"folder = REF; {READ}",
+    "argument": READ,
+    "module": "value = helper.value_in(name)",
+    "module that it imports": "import later; value = later.value_in(name)",
+}
+
+
+@pytest.fixture(scope="module")
+def client():
+    with meshflow.local(2) as client:
+        yield client
+
+
+@pytest.fixture
+def top(tmp_path, monkeypatch):
+    ref = tmp_path / "disk/ref"
+    save(ref, 1)
+    config = f'{{\n"ref_dir": "{ref}",\n"order": 3\n}}'
+    modules = dict.fromkeys(["helper.py", "later.py"], HELPER.format(ref=ref))
+    write(tmp_path / "study", {"config.json": config, "in.txt": "", "out/o": "", **modules})
+    monkeypatch.chdir(tmp_path / "study")
+    return tmp_path / "study"
+
+
+def save(folder, value, name="a"):
+    os.makedirs(folder, exist_ok=True)
+    with netCDF4.Dataset(folder / f"{name}.nc", "w") as file:
+        file.value = value
+
+
+def create(top, code, files):
+    ref = f"{top.parent}/disk/ref"
+    write(top, {"flow.py": FLOW.format(ref=ref, files=files, code=code, argument=ref if code == READ else "")})
+
+
+@pytest.mark.parametrize("files", [STEP, ""], ids=["step", "plain"])
+@pytest.mark.parametrize("case", CODES)
+def test_an_edit_is_named_and_remake_gives_the_new_value(client, top, case, files):
+    create(top, CODES[case], files)
+    completed(run(client, top))
+    assert notes(run(client, top)) == "[]"
+    save(top.parent / "disk/ref", 2)
+    assert f"{top.parent}/disk/ref/ {MAY_READ}" in notes(run(client, top))
+    completed(client.submit_packed(packed(top), remake=True))
+    assert outputs(top) == {"o": b"2"}
+
+
+def test_an_edit_in_a_relative_folder_is_named(client, top):
+    save(top / "grids", 1)
+    create(top, f"folder = 'grids'; {READ}", "")
+    completed(run(client, top))
+    write(top, {"notes/today.txt": ""})
+    assert notes(run(client, top)) == "[]"
+    save(top / "grids", 2)
+    assert f"{top}/grids/ {MAY_READ}" in notes(run(client, top))
+
+
+def test_a_query_of_a_step_counts(client, top):
+    pytest.importorskip("duckdb")
+    write(top.parent, {"disk/ref/a.csv": "v\n1\n"})
+    create(top, "import duckdb; value = duckdb.sql(f\"from '{REF}/{name}.csv'\").fetchall()", STEP)
+    completed(run(client, top))
+    write(top.parent, {"disk/ref/a.csv": "v\n2\n"})
+    assert f"{top.parent}/disk/ref/ {MAY_READ}" in notes(run(client, top))
+
+
+@pytest.mark.parametrize("files", [STEP, ""], ids=["step", "plain"])
+def test_a_new_file_gives_no_note_if_the_reader_is_observed(client, top, files):
+    pytest.importorskip("pandas")
+    write(top.parent, {"disk/ref/a.csv": "v\n1\n"})
+    create(top, "import pandas; value = pandas.read_csv(f'{REF}/{name}.csv').v[0]", files)
+    completed(run(client, top))
+    write(top.parent, {"disk/ref/b.csv": ""})
+    again = run(client, top)
+    assert notes(again) == "[]"
+    assert not ran(again)
