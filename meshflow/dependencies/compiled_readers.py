@@ -10,7 +10,7 @@ from itertools import islice
 from types import ModuleType
 
 from meshflow.dependencies import commands, configured_paths
-from meshflow.dependencies.literals import identifiers_in, packages_in, texts_in
+from meshflow.dependencies.literals import identifiers_in, integers_in, packages_in, texts_in
 from meshflow.dependencies.named_files import CONFIGURATIONS, NamedFiles, is_file
 from meshflow.dependencies.path_words import words_of
 from meshflow.dependencies.recording import Recording, ScriptUse
@@ -63,9 +63,10 @@ def _use_of(functions: Sequence[object], values: Sequence[object], *, may_use_an
         os.getcwd(),
         scripts=(),
         inline_code=(*[text for text in (*constants, *queries) if _may_be_part(text, home)], " ".join(identifiers)),
-        arguments=tuple(arguments),
+        arguments=(*arguments, *map(str, islice(integers_in(values), _MAX_ARGUMENTS))),
         may_use_any_file=may_use_any_file,
         values=tuple([text for text in texts if _may_be_part(text, home)]),
+        is_function=True,
     )
 
 

@@ -13,6 +13,7 @@ from meshflow.interpreter import user_code
 from meshflow.interpreter.loaded_modules import file_of, is_installed, variable
 
 _MAX_OBJECTS = 20_000
+_MAX_INTEGER = 10**20
 _PATH_LIKE = re.compile(r"[^\n\0]{0,1000}(?:/[^\n\0/]{1,255}|\w\.[A-Za-z]\w{0,7})")
 _NUMBERS = (int, float, complex, bool)
 _PLAIN = (*_NUMBERS, str)
@@ -30,6 +31,11 @@ def texts_in(values: Iterable[object], *, has_code: bool = False) -> list[str]:
     """As `paths_in`, with all texts."""
     texts = (each for each in _reachable(values, has_code) if type(each) is str or issubclass(type(each), PurePath))
     return [*dict.fromkeys(map(str, texts))]
+
+
+def integers_in(values: Iterable[object]) -> list[int]:
+    """Those in these values that are small enough for the name of a file."""
+    return [each for each in _reachable(values, False) if type(each) is int and abs(each) < _MAX_INTEGER]
 
 
 def identifiers_in(functions: Iterable[object]) -> list[str]:

@@ -9,9 +9,8 @@ concurrent row, only the existence is a dependency.
 
 import os
 import re
-import time
-from collections.abc import Iterable, Iterator
-from functools import lru_cache
+from collections.abc import Hashable, Iterable, Iterator, Sequence
+from functools import partial
 from itertools import islice
 from pathlib import PurePath
 
@@ -21,6 +20,7 @@ from meshflow.dependencies.named_files import SCRIPTS, SETTINGS, names_in
 from meshflow.dependencies.path_words import COMPILED, MAX_SETTINGS, is_small, whole_word_pattern, words_of
 from meshflow.dependencies.paths import dependency_name
 from meshflow.dependencies.recording import Recording, ScriptUse
+from meshflow.dependencies.shared_looks import shared
 from meshflow.hashes import blake2b
 from meshflow.protocol.dependencies import DIGITS, FILE, FOLDER, POSSIBLE_INPUTS, POSSIBLE_OUTPUT, Dependency, Kind
 
@@ -35,7 +35,8 @@ _MAX_MISSING = 10
 _MAX_DEPTH = 3
 _FEW_NAMES = 200
 """In a larger folder, a row looks only at the names with one of its arguments."""
-_SHARED_S = 2.0
+_MANY_NAMES = 1000
+"""Rows that end together list a larger folder once. The others try the forms of the names that the first has found."""
 _HASHED_BYTES = 16 * 1024 * 1024
 """After so much, files are known by their size and time."""
 _HASHED_OUTPUTS = 100
@@ -55,8 +56,8 @@ class _Search:
         self._known = {*known}
         self._row_words = {os.path.basename(word).partition(".")[0] for word in use.arguments} - {""}
         self._recording = recording
-        self._sharers = run, use.scripts or use.inline_code, time.monotonic() // _SHARED_S
-        self._states = _shared_states(self._sharers)
+        self._sharers = run, use.scripts or use.inline_code
+        self._output_names: dict[str, list[str]] = {}
         self._starts = _start_folders(use)
         self._words = words_of(use, self._small_files(SETTINGS), self._small_files(_SHEETS), self._starts)
 
@@ -80,7 +81,7 @@ class _Search:
     def _parts_of(self, folder: str, depth: int = 0, *, is_searched: bool = False) -> Iterator[Dependency]:
         for suffix in sorted(self._words.suffixes):
             yield from self._files(folder, suffix)
-        names = names_in(folder) if depth < _MAX_DEPTH else []
+        names = self._names_for_parts(folder) if depth < _MAX_DEPTH else []
         prefixes = tuple(self._words.prefixes)
         computed = [name for name in names if name.startswith(prefixes) or name in self._words.in_sheets]
         named = [name for name in names if is_searched or name in self._words.names]
@@ -93,6 +94,10 @@ class _Search:
             ending = _SUBFOLDERS + prefix
             if subfolders := _files_in(folder, ending):
                 yield Dependency(Kind.PACKAGE, folder, _digest_of(subfolders), POSSIBLE_INPUTS + ending)
+
+    def _names_for_parts(self, folder: str) -> list[str]:
+        subfolders = shared((_subfolders_if_large, self._sharers, folder), partial(_subfolders_if_large, folder))
+        return names_in(folder) if subfolders is None else subfolders
 
     def _whole(self, folder: str, depth: int) -> Iterator[Dependency]:
         yield from self._files(folder, _ALL)
@@ -107,8 +112,10 @@ class _Search:
 
     def _outputs(self, folder: str, ending: str) -> Iterator[Dependency]:
         paths = filter(_is_data_file, islice(self._possible_outputs(folder, ending), _MAX_ENTRIES))
-        results = (path for path in paths if not _NO_RESULT.search(path.removeprefix(os.path.dirname(folder))))
+        results = [path for path in paths if not _NO_RESULT.search(path.removeprefix(os.path.dirname(folder)))]
         changed = [path for path in results if not self._recording.is_older(path)]
+        if self._use.is_function:
+            yield from self._inputs_beside_outputs(sorted({*results} - {*changed}))
         of_row = {*self._of_row(changed)}
         row_suffixes = {os.path.splitext(path)[1] for path in of_row}
         for number, path in enumerate(changed):
@@ -118,23 +125,34 @@ class _Search:
             else:
                 yield Dependency(Kind.EXISTS, path, FILE)
 
-    def _of_row(self, paths: Iterable[str]) -> list[str]:
+    def _inputs_beside_outputs(self, older: list[str]) -> Iterator[Dependency]:
+        """Their folder has no version, and a function has none for its whole working directory either."""
+        paths = [path for path in older if os.path.splitext(path)[1] in self._words.suffixes]
+        of_row = self._of_row(paths)
+        for path in islice(of_row if of_row or self._recording.is_row else paths, _MAX_NAMED_FILES):
+            yield Dependency(Kind.READ, path, states.lasting_state(path, states.SMALL_BYTES))
+
+    def _of_row(self, paths: Sequence[str]) -> list[str]:
         """Those that have one of the arguments as a whole word."""
         if not self._row_words:
             return []
         pattern = whole_word_pattern(self._row_words)
-        return [path for path in paths if pattern.search(os.path.splitext(path.removeprefix(self._use.folder))[0])]
+        candidates = filter(pattern.search, paths)
+        return [path for path in candidates if pattern.search(os.path.splitext(path.removeprefix(self._use.folder))[0])]
 
     def _state(self, folder: str, ending: str) -> str:
         """Empty: there are no such files, or the attempt may have written some."""
-        if (folder, ending) not in self._states:
-            files = _files_in(folder, ending)
-            is_input = files and all(map(self._recording.is_older, files))
-            self._states[folder, ending] = _digest_of(files) if is_input else ""
-        return self._states[folder, ending]
+        return shared((_Search._state, self._sharers, folder, ending), partial(self._present_state, folder, ending))
+
+    def _present_state(self, folder: str, ending: str) -> str:
+        files = _files_in(folder, ending)
+        is_input = files and all(map(self._recording.is_older, files))
+        return _digest_of(files) if is_input else ""
 
     def _possible_outputs(self, folder: str, ending: str) -> Iterator[str]:
-        names = [name for name in names_in(folder) if name.endswith(ending) and not name.startswith(".")]
+        if folder not in self._output_names:
+            self._output_names[folder] = self._names_for_outputs(folder)
+        names = [name for name in self._output_names[folder] if name.endswith(ending) and not name.startswith(".")]
         if len(names) > _FEW_NAMES:
             names = self._of_row(names) or names
         for name in names:
@@ -142,11 +160,25 @@ class _Search:
             if ending == _ALL and _is_data_folder(f"{folder}/{name}"):
                 yield from (each.path for each in states.walk(f"{folder}/{name}"))
 
+    def _names_for_outputs(self, folder: str) -> list[str]:
+        forms = shared((_Search._forms_in, self._sharers, folder), partial(self._forms_in, folder))
+        if forms is None:
+            return names_in(folder)
+        return sorted({before + word + after for before, after in forms for word in self._row_words})
 
-@lru_cache(maxsize=16)
-def _shared_states(_sharers: object) -> dict[tuple[str, str], str]:
-    """Rows and calls that end together share each look at a folder."""
-    return {}
+    def _forms_in(self, folder: str) -> set[tuple[str, str]] | None:
+        """What the names of this row have before and after its argument; None: the folder has few names."""
+        names = names_in(folder)
+        if len(names) <= _MANY_NAMES:
+            return None
+        parts = (name.partition(word) for name in self._of_row(names) for word in self._row_words)
+        return {(before, after) for before, word, after in parts if word}
+
+
+def _subfolders_if_large(folder: str) -> list[str] | None:
+    if len(names_in(folder)) <= _MANY_NAMES:
+        return None
+    return [each.name for each in states.entries_of(folder) if states.is_folder(each)]
 
 
 def dependencies_of(recording: Recording, run: str) -> list[Dependency]:
@@ -156,12 +188,14 @@ def dependencies_of(recording: Recording, run: str) -> list[Dependency]:
 
 def versions_of(paths: Iterable[str], run: str) -> list[Dependency]:
     """Those for `Recording.possible_paths`. A retry needs them too, so the attempt need not be cached."""
-    sharers = run, time.monotonic() // _SHARED_S
-    return [each for path in paths for each in _versions_of_path(path, sharers)]
+    return [each for path in paths for each in _versions_of_path(path, run)]
 
 
-@lru_cache(maxsize=64)
-def _versions_of_path(path: str, sharers: object) -> list[Dependency]:
+def _versions_of_path(path: str, sharers: Hashable) -> list[Dependency]:
+    return shared((_versions_of_path, sharers, path), partial(_present_versions, path, sharers))
+
+
+def _present_versions(path: str, sharers: Hashable) -> list[Dependency]:
     if _is_data_file(path):
         return [_version(*os.path.split(path))]
     if _is_missing(path):

@@ -52,7 +52,7 @@ _is_plain_path = re.compile(r"(?![-\d.]+$)[\w.][\w./+-]*").fullmatch
 
 
 class ScriptUse(NamedTuple):
-    """The user's code in a command or query that has no working folder of its own (`possible_inputs.py`)."""
+    """The user's code in a command or function that has no working folder of its own (`possible_inputs.py`)."""
 
     folder: str
     scripts: tuple[str, ...]
@@ -63,6 +63,7 @@ class ScriptUse(NamedTuple):
     """Whether the state of its whole folder counts (`whole_folder.py`)."""
     values: tuple[str, ...] = ()
     """Further texts that may be parts of paths."""
+    is_function: bool = False
 
 
 class StepPaths(NamedTuple):

@@ -10,7 +10,7 @@ import glob
 import os
 import time
 from collections.abc import Iterable, Iterator, Sequence
-from functools import lru_cache
+from functools import partial
 from itertools import islice
 
 from meshflow.dependencies import states
@@ -18,11 +18,11 @@ from meshflow.dependencies.named_files import NamedFiles, names_in
 from meshflow.dependencies.path_words import whole_word_pattern
 from meshflow.dependencies.paths import dependency_name
 from meshflow.dependencies.possible_inputs import may_be_input_folder
+from meshflow.dependencies.shared_looks import shared
 
 _FEW_FILES = 200
 _MAX_VALUES = 20
 _MAX_FOLDERS = 20
-_SHARED_S = 2.0
 _GROWING_S = 10.0
 """A folder that has got a file so recently may be the one for the outputs, which has none of this row yet."""
 
@@ -31,11 +31,10 @@ def narrow_to_row(found: NamedFiles, arguments: Sequence[str]) -> list[str]:
     """Replace large folders and computed patterns by the files that the arguments select. Returns their folders."""
     stems = [os.path.basename(word).partition(".")[0] for word in arguments]
     values = [*islice(filter(None, dict.fromkeys(stems)), _MAX_VALUES)]
-    period = time.monotonic() // _SHARED_S
     replaced: list[str] = []
     of_row: list[str] = []
     for pattern in found.computed if values else ():
-        if folders := _folders_if_large(pattern, period):
+        if folders := shared((_folders_if_large, pattern), partial(_folders_if_large, pattern)):
             matches = [path for each in _filled(pattern, values) for path in glob.glob(each)]
             if matches or any(map(_is_growing, folders)):
                 del found.patterns[pattern]
@@ -51,9 +50,8 @@ def narrow_to_row(found: NamedFiles, arguments: Sequence[str]) -> list[str]:
     return replaced
 
 
-@lru_cache(maxsize=64)
-def _folders_if_large(pattern: str, _period: float) -> list[str]:
-    """Those with its matches. Rows that start together share the search."""
+def _folders_if_large(pattern: str) -> list[str]:
+    """Those with its matches."""
     matches = glob.glob(pattern) if dependency_name(pattern) else []
     if len(matches) <= _FEW_FILES:
         return []

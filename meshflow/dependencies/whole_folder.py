@@ -8,12 +8,13 @@ own outputs.
 """
 
 import os
-from collections.abc import Iterator
-from functools import lru_cache
+from collections.abc import Hashable, Iterator
+from functools import partial
 from itertools import islice
 
 from meshflow.dependencies import states
 from meshflow.dependencies.paths import dependency_name
+from meshflow.dependencies.shared_looks import shared
 from meshflow.hashes import blake2b
 from meshflow.protocol.dependencies import DIGITS, WHOLE_FOLDER, Dependency, Kind
 
@@ -26,12 +27,12 @@ _ADVICE = (
 )
 
 
-@lru_cache(maxsize=16)
-def versions_of(folder: str, _sharers: object) -> list[Dependency]:
-    """For an attempt that has ended. Attempts with equal `_sharers` share one look."""
+def versions_of(folder: str, sharers: Hashable) -> list[Dependency]:
+    """For an attempt that has ended. Attempts with equal `sharers` share one look."""
     if folder in states.stand_ins or not dependency_name(folder).startswith("/"):
         return []
-    return [Dependency(Kind.PACKAGE, folder, state_of(folder), WHOLE_FOLDER)]
+    state = shared((state_of, sharers, folder), partial(state_of, folder))
+    return [Dependency(Kind.PACKAGE, folder, state, WHOLE_FOLDER)]
 
 
 def state_of(folder: str) -> str:

@@ -118,3 +118,47 @@ def test_a_new_file_gives_no_note_if_the_reader_is_observed(client, top, files):
     again = run(client, top)
     assert notes(again) == "[]"
     assert not ran(again)
+
+
+ROWS = """
+import netCDF4
+from meshflow import task, workflow
+
+@task
+def double(day):
+    with netCDF4.Dataset(f"grids/{{day}}.nc") as old, netCDF4.Dataset(f"{folder}/{{day}}_double.nc", "w") as new:
+        new.value = 2 * old.value
+
+@workflow(cache=True)
+def main():
+    double.map({days})
+"""
+
+
+def value_in(path):
+    with netCDF4.Dataset(path) as file:
+        return file.value
+
+
+@pytest.mark.parametrize("days", [["mon", "tue", "wed"], [11, 12, 13]], ids=["texts", "numbers"])
+def test_a_row_that_writes_beside_its_input_repeats_after_an_edit(client, top, days):
+    for day in days:
+        save(top / "grids", 1, day)
+    write(top, {"flow.py": ROWS.format(folder="grids", days=days)})
+    completed(run(client, top))
+    save(top / "grids", 2, days[1])
+    completed(run(client, top))
+    assert [value_in(top / f"grids/{day}_double.nc") for day in days] == [2, 4, 2]
+
+
+@pytest.mark.parametrize("other_count", [0, 1100])
+def test_removed_outputs_return(client, top, other_count):
+    days = [f"d{number}" for number in range(12)]
+    for day in days:
+        save(top / "grids", 1, day)
+    write(top, {"flow.py": ROWS.format(folder="out", days=days), **{f"out/x{n}.nc": "" for n in range(other_count)}})
+    completed(run(client, top))
+    for day in days:
+        (top / f"out/{day}_double.nc").unlink()
+    completed(run(client, top))
+    assert [value_in(top / f"out/{day}_double.nc") for day in days] == [2] * len(days)
