@@ -32,7 +32,7 @@ class RecordingHost(Host, frozen=False, kw_only=True):
     """Whether the task has begun to work in a folder of its own."""
     has_executed: bool = False
     configured_paths: Collection[str] = ()
-    """Those of the recording of a step."""
+    """Those of its recording."""
     misses: Sequence["Miss"] = ()
     """Why no earlier result has held, for each source that was asked."""
 
@@ -80,9 +80,10 @@ class RecordingHost(Host, frozen=False, kw_only=True):
         self.begin(attempt)
         action, raised = body()
         observer.record_versions([_python_parts(task)] if self.is_cached else ())
-        if has_files:
-            self.configured_paths = observer.recording.configured_paths
+        recording = observer._recording
         record = observer.end()
+        if recording is not None:
+            self.configured_paths = recording.configured_paths
         self.has_executed = True
         outcome = self.check_folders(record) if job.folders else PLAIN
         return Execution(action, raised, record, outcome if trace is None else outcome.with_notes(trace.report()))

@@ -11,8 +11,8 @@ import os
 from collections.abc import Collection, Iterator, Sequence
 from itertools import islice
 
-from meshflow.dependencies.named_files import NamedFiles, has_absolute_path, names_in, read_text
-from meshflow.dependencies.path_words import MAX_SETTINGS, PathWords, is_small, names_home, words_of
+from meshflow.dependencies.named_files import NamedFiles, has_absolute_path, is_file, names_in, read_text
+from meshflow.dependencies.path_words import MAX_SETTINGS, PathWords, has_default_path, is_small, names_home, words_of
 from meshflow.dependencies.paths import dependency_name, with_parents
 from meshflow.dependencies.recording import Recording, ScriptUse, StepPaths
 
@@ -26,7 +26,7 @@ def record_paths(
 ) -> None:
     """As `record_words`, for a command."""
     settings = settings_with_paths(settings)
-    if not settings and not any(names_home(read_text(path)) for path in scripts):
+    if not settings and not any(names_home(code) or has_default_path(code) for code in map(read_text, scripts)):
         return
     use = ScriptUse("", tuple(scripts), tuple(inline_code), arguments=(), may_use_any_file=False)
     record_words(recording, named, words_of(use, settings, sheets=(), starts=()))
@@ -42,7 +42,8 @@ def record_words(recording: Recording, named: NamedFiles, words: PathWords) -> N
     """Add the paths that are not dependencies already. This host may lack them."""
     search = _Search(named, recording.step_paths, words.names - {""})
     paths = [path for path in sorted(words.absolute | words.files) if search.is_unobserved(path)]
-    parts = (part for path in paths for part in search.undeclared_parts(path))
+    found = dict.fromkeys(islice((part for path in paths for part in search.undeclared_parts(path)), _MAX_CANDIDATES))
+    parts = (part for part in found if not (is_file(part) and os.path.dirname(part) in found))
     recording.configured_paths |= dict.fromkeys(paths)
     recording.possible_paths |= dict.fromkeys(islice(parts, _MAX_PATHS))
 

@@ -20,7 +20,7 @@ from typing import Any
 
 from meshflow.dependencies import commands, frames, modules, states
 from meshflow.dependencies.deferred_paths import PathsByFolder, possibly_existing
-from meshflow.dependencies.named_files import CONFIGURATIONS, SCRIPTS, SETTINGS, WORD, NamedFiles
+from meshflow.dependencies.named_files import CONFIGURATIONS, MAKEFILES, SCRIPTS, SETTINGS, WORD, NamedFiles
 from meshflow.dependencies.paths import WORKING_FOLDER, CodeVersion, absolute_path, dependency_name, possible_paths
 from meshflow.dependencies.recording import REFERENCED, Recording, ScriptUse
 from meshflow.dependencies.tracing import is_launcher, variables_of
@@ -386,7 +386,7 @@ def _record_script_use(recording: Recording, referenced: NamedFiles, use: Script
 def _record_configured_paths(recording: Recording, referenced: NamedFiles, words: Sequence[str]) -> None:
     scripts = [path for path in referenced.code if commands.is_own(path)]
     named = [path for path in referenced.paths if path.endswith(SETTINGS if scripts else CONFIGURATIONS)]
-    staged = [path for path in recording.step_paths.given if path.endswith(CONFIGURATIONS)]
+    staged = [path for path in recording.step_paths.given if path.endswith((*CONFIGURATIONS, *MAKEFILES))]
     settings = [*filter(commands.is_own, dict.fromkeys([*named, *staged]))]
     if scripts or settings:
         from meshflow.dependencies.configured_paths import record_paths  # Few commands need it.

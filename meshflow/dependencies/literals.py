@@ -6,7 +6,7 @@ import sys
 from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 from pathlib import PurePath
-from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
+from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType, SimpleNamespace
 from typing import Any
 
 from meshflow.interpreter import user_code
@@ -15,6 +15,7 @@ from meshflow.interpreter.loaded_modules import file_of, is_installed, variable
 _MAX_OBJECTS = 20_000
 _MAX_INTEGER = 10**20
 _PATH_LIKE = re.compile(r"[^\n\0]{0,1000}(?:/[^\n\0/]{1,255}|\w\.[A-Za-z]\w{0,7})")
+_SETTINGS_PACKAGES = ("argparse", "configparser", "omegaconf")
 _NUMBERS = (int, float, complex, bool)
 _PLAIN = (*_NUMBERS, str)
 
@@ -76,6 +77,8 @@ def _children(value: Any, has_code: bool) -> Iterable[object]:
         return list(islice(value, _MAX_OBJECTS))
     if kind.__module__.partition(".")[0] in ("numpy", "pandas"):
         return _table_strings(value)
+    if kind is SimpleNamespace or kind.__module__.partition(".")[0] in _SETTINGS_PACKAGES:
+        return (getattr(value, "__dict__", None),)
     if kind is FunctionType:
         return _function_references(value) if has_code and not is_installed(value.__code__.co_filename) else ()
     if kind is CodeType:

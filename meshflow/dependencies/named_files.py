@@ -21,6 +21,8 @@ SCRIPTS = (
     *(".rb", ".js", ".awk", ".mk", ".ipynb", ".gp", ".tcl"),
 )
 
+MAKEFILES = ("/Makefile", "/makefile", ".mk")
+
 CONFIGURATIONS = (".yaml", ".yml", ".json", ".toml", ".ini", ".cfg", ".conf", ".env", ".Renviron", ".Rprofile", ".dcf")
 SETTINGS = (*CONFIGURATIONS, ".txt")
 """The last of these is more often data."""

@@ -25,7 +25,7 @@ from functools import partial, update_wrapper
 from itertools import filterfalse, islice
 from pathlib import PurePath
 from types import CodeType, FrameType, FunctionType
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from meshflow.dependencies import file_events, frames, modules, shell_settings, shell_variables, states
 from meshflow.dependencies.compiled import CompiledPackages
@@ -50,6 +50,9 @@ from meshflow.protocol.structs import Struct, field
 from meshflow.sources import importer
 from meshflow.system import linux
 from meshflow.system.platforms import fcntl, posixsubprocess
+
+if TYPE_CHECKING:
+    from meshflow.dependencies.compiled_readers import ReadingCode
 
 _PICKLERS = ("meshflow.", "cloudpickle", "importlib")
 _UNPICKLERS = ("meshflow.pickling.pickler", "cloudpickle")
@@ -293,10 +296,8 @@ class Observer:
         recording.events += self.versions.of(names)
         for code, packages, path in recording.programs:
             recording.events += self.versions.of_command(code, packages, path, os.fsdecode(self._path) or os.defpath)
-        if kept and not self._is_staged and (readers := self._compiled.readers()):
-            from meshflow.dependencies import compiled_readers  # Few tasks need it.
-
-            compiled_readers.record_function(recording, self._functions, self._values, names, readers)
+        if kept and not self._is_staged and (reading := self._reading_code(self._functions)):
+            reading.record_kept(recording, self._values)
         if kept and recording.script_uses:
             from meshflow.dependencies import possible_inputs  # Only cached scripts need it.
 
@@ -312,12 +313,16 @@ class Observer:
             self._handle(self._record_step_call, (function, arguments))
 
     def _record_step_call(self, recording: Recording, _: object, function: object, arguments: Sequence[object]) -> None:
-        if readers := self._compiled.readers():
-            from meshflow.dependencies import compiled_readers  # Few tasks need it.
+        if reading := self._reading_code([function]):
+            reading.record_step(recording, arguments)
 
-            compiled_readers.record_step(
-                recording, function, arguments, [*self._code.packages, *self._packages], readers
-            )
+    def _reading_code(self, functions: Sequence[object]) -> "ReadingCode | None":
+        loaded = self._compiled.readers()
+        if not loaded:
+            return None
+        from meshflow.dependencies.compiled_readers import reading_code  # Few tasks need it.
+
+        return reading_code(functions, [*self._code.packages, *self._packages], loaded)
 
     def _code_packages(self) -> dict[str, str | None]:
         known = {} if self._code is _NO_CODE else self._code.packages
@@ -398,6 +403,8 @@ class Observer:
         for path in (*self._code.paths, *paths_in(self._values)):
             if (path[:1] == "/" or not self._is_staged) and states.kind_of(states.status_of(path)) == dependencies.FILE:
                 file_events.record_path(recording, path)
+        if not self._is_staged and (reading := self._reading_code(self._functions)):
+            reading.record_places(recording, self._values)
         if "duckdb" in sys.modules and not self._is_staged:
             from meshflow.dependencies import queries  # Few tasks need it.
 

@@ -27,6 +27,11 @@ _JOIN = re.compile(r"""(["'][\w/ -]+)["']\)?\s*[/,]\s*f?["']""")
 """The gap between two parts of a path, as in `"data" / "x.csv"`."""
 _HOME = re.compile(r"""(?:\bPath[.]home\(\)|\bexpanduser\(["']~["']\)|["']HOME["'][])])\)?\s*[/,]\s*f?(["'])""")
 """The home folder before the next part of a path, with the quote that begins this part."""
+_HOME_VARIABLE = re.compile(r"\$(?:HOME|[{(]HOME[})])(?=/)")
+_FOLDER_OPTION = re.compile(r"^-[IL](?=[~/]|\.\./)")
+_DEFAULT_PATH = re.compile(r"""\$\{\w+:?[-=]"?(?:[/~]|\$\{?HOME\b)""")
+_SPACED_PATH = re.compile(r"[:=] *(~?/[^\n#]* [^\n#]*[^\s#])")
+"""A setting without quotes."""
 _SUFFIX = re.compile(r"\.\]?([A-Za-z]\w*)\$?$")
 """The end of a name, also in a regular expression."""
 _PREFIX = re.compile(r"(?<![^/^])([^\W_][\w-]*?)(?:[*?[{%$]|(?<=[_-])$)")
@@ -98,9 +103,10 @@ def words_of(use: ScriptUse, settings: Sequence[str], sheets: Sequence[str], sta
         text = _without_unused(whole, _SETTING if path in settings else _CONSTANT, counts)
         if path in settings:
             text = os.path.expandvars(text)
+            found.add([each for each in _SPACED_PATH.findall(text) if os.path.exists(os.path.expanduser(each))], known)
         found.add(_strings_in(text), known)
         if not path.endswith(_WITH_QUOTED_PATHS):
-            found.add(_shell_words_in(text), known)
+            found.add(_shell_words_in(_HOME_VARIABLE.sub("~", text)), known)
     for text in use.inline_code:
         found.add(_strings_in(text), known)
         found.add([word for word in _shell_words_in(text) if "/" in word and not known.files(word)], known)
@@ -120,6 +126,11 @@ def is_small(path: str) -> bool:
 def names_home(code: str) -> bool:
     """Whether it joins a path to the home folder."""
     return any(word in code for word in ("home()", "expanduser", "HOME")) and bool(_HOME.search(code))
+
+
+def has_default_path(code: str) -> bool:
+    """Whether it has a variable of the shell with an absolute default, as in `${DATA:-$HOME/data}`."""
+    return "${" in code and bool(_DEFAULT_PATH.search(code))
 
 
 def whole_word_pattern(values: Iterable[str]) -> re.Pattern[str]:
@@ -167,5 +178,5 @@ def _strings_in(code: str) -> list[str]:
 
 def _shell_words_in(text: str) -> list[str]:
     words = filter(_LETTER.search, WORD.findall(text))
-    items = (_ITEM.sub(r"\1", word) for word in words)
+    items = (_ITEM.sub(r"\1", _FOLDER_OPTION.sub("", word)) for word in words)
     return [word.removeprefix("-") for word in items]  # As in `${DATA:-data}`.

@@ -16,13 +16,22 @@ from pathlib import PurePath
 
 from meshflow.dependencies import states, whole_folder
 from meshflow.dependencies.joined_paths import LEVELS
-from meshflow.dependencies.named_files import SCRIPTS, SETTINGS, names_in
+from meshflow.dependencies.named_files import MAKEFILES, SCRIPTS, SETTINGS, names_in
 from meshflow.dependencies.path_words import COMPILED, MAX_SETTINGS, is_small, whole_word_pattern, words_of
 from meshflow.dependencies.paths import dependency_name
 from meshflow.dependencies.recording import Recording, ScriptUse
 from meshflow.dependencies.shared_looks import shared
 from meshflow.hashes import blake2b
-from meshflow.protocol.dependencies import DIGITS, FILE, FOLDER, POSSIBLE_INPUTS, POSSIBLE_OUTPUT, Dependency, Kind
+from meshflow.protocol.dependencies import (
+    ABSENT,
+    DIGITS,
+    FILE,
+    FOLDER,
+    POSSIBLE_INPUTS,
+    POSSIBLE_OUTPUT,
+    Dependency,
+    Kind,
+)
 
 _ALL = ""
 """In place of the ending of names: all files below the folder."""
@@ -41,7 +50,7 @@ _HASHED_BYTES = 16 * 1024 * 1024
 """After so much, files are known by their size and time."""
 _HASHED_OUTPUTS = 100
 _SHEETS = (".csv", ".tsv")
-_FURTHER_CODE = ("/Makefile", "/makefile", ".mk", ".sql", *COMPILED)
+_FURTHER_CODE = (*MAKEFILES, ".sql", *COMPILED)
 _NO_RESULT = re.compile(r"[/.](?:logs?|tmp|err)(?:/|$)")
 
 
@@ -57,7 +66,10 @@ class _Search:
         self._row_words = {os.path.basename(word).partition(".")[0] for word in use.arguments} - {""}
         self._recording = recording
         self._sharers = run, use.scripts or use.inline_code
-        self._output_names: dict[str, list[str]] = {}
+        self._may_have_peers = recording.is_row or use.is_function
+        """Whether many attempts may have this code. Nobody tells the calls of a map from others."""
+        self._listed: set[str] = set()
+        """The folders of which it has taken the look that its peers share."""
         self._starts = _start_folders(use)
         self._words = words_of(use, self._small_files(SETTINGS), self._small_files(_SHEETS), self._starts)
 
@@ -107,6 +119,9 @@ class _Search:
     def _files(self, folder: str, ending: str) -> Iterator[Dependency]:
         if state := self._state(folder, ending):
             yield Dependency(Kind.PACKAGE, folder, state, POSSIBLE_INPUTS + ending)
+            if self._use.is_function and self._recording.is_row:
+                names = [name for name in self._of_row(self._own_names(folder)) if name.endswith(ending)]
+                yield from self._inputs([*filter(self._recording.is_older, [f"{folder}/{name}" for name in names])])
         else:
             yield from self._outputs(folder, ending)
 
@@ -115,7 +130,7 @@ class _Search:
         results = [path for path in paths if not _NO_RESULT.search(path.removeprefix(os.path.dirname(folder)))]
         changed = [path for path in results if not self._recording.is_older(path)]
         if self._use.is_function:
-            yield from self._inputs_beside_outputs(sorted({*results} - {*changed}))
+            yield from self._inputs(sorted({*results} - {*changed}))
         of_row = {*self._of_row(changed)}
         row_suffixes = {os.path.splitext(path)[1] for path in of_row}
         for number, path in enumerate(changed):
@@ -125,9 +140,9 @@ class _Search:
             else:
                 yield Dependency(Kind.EXISTS, path, FILE)
 
-    def _inputs_beside_outputs(self, older: list[str]) -> Iterator[Dependency]:
-        """Their folder has no version, and a function has none for its whole working directory either."""
-        paths = [path for path in older if os.path.splitext(path)[1] in self._words.suffixes]
+    def _inputs(self, older: list[str]) -> Iterator[Dependency]:
+        """Those of these files that a function has probably read. A folder with outputs has no version."""
+        paths = [path for path in older if os.path.splitext(path)[1] in self._words.suffixes and _is_data_file(path)]
         of_row = self._of_row(paths)
         for path in islice(of_row if of_row or self._recording.is_row else paths, _MAX_NAMED_FILES):
             yield Dependency(Kind.READ, path, states.lasting_state(path, states.SMALL_BYTES))
@@ -150,24 +165,30 @@ class _Search:
         return _digest_of(files) if is_input else ""
 
     def _possible_outputs(self, folder: str, ending: str) -> Iterator[str]:
-        if folder not in self._output_names:
-            self._output_names[folder] = self._names_for_outputs(folder)
-        names = [name for name in self._output_names[folder] if name.endswith(ending) and not name.startswith(".")]
+        names = [name for name in self._own_names(folder) if name.endswith(ending) and not name.startswith(".")]
         if len(names) > _FEW_NAMES:
             names = self._of_row(names) or names
         for name in names:
             yield f"{folder}/{name}"
             if ending == _ALL and _is_data_folder(f"{folder}/{name}"):
-                yield from (each.path for each in states.walk(f"{folder}/{name}"))
+                yield from self._paths_below(f"{folder}/{name}")
 
-    def _names_for_outputs(self, folder: str) -> list[str]:
+    def _paths_below(self, folder: str) -> Iterator[str]:
+        if self._may_have_peers and states.link_state(folder) == ABSENT:
+            return self._possible_outputs(folder, _ALL)
+        return (each.path for each in states.walk(folder))
+
+    def _own_names(self, folder: str) -> list[str]:
+        if not self._may_have_peers:
+            return names_in(folder)
         forms = shared((_Search._forms_in, self._sharers, folder), partial(self._forms_in, folder))
-        if forms is None:
+        if forms is None or folder in self._listed:
             return names_in(folder)
         return sorted({before + word + after for before, after in forms for word in self._row_words})
 
     def _forms_in(self, folder: str) -> set[tuple[str, str]] | None:
         """What the names of this row have before and after its argument; None: the folder has few names."""
+        self._listed.add(folder)
         names = names_in(folder)
         if len(names) <= _MANY_NAMES:
             return None

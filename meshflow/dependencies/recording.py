@@ -165,6 +165,7 @@ class Recording:
             or self.deferred.stacks
             or self._initial_states
             or self._folders
+            or self.configured_paths
         )
 
     def has_just_read_folder(self, folder: str) -> bool:

@@ -64,6 +64,27 @@ def test_compiled_code_that_writes_into_a_copy_moves_and_the_run_names_the_file(
     assert f"{CHANGED} ({project.path}/figs/a.nc)" in project.said
 
 
+def create_reader(project, folder, queue="task"):  # noqa: F811
+    """Its task gives the texts in a folder, and none if the folder is missing."""
+    pytest.importorskip("duckdb")
+    query = "f\"select content from read_text('{FOLDER}/*.txt')\""
+    source = ONE_TASK.format(queue=queue, expression=f"[text for (text,) in duckdb.sql({query}).fetchall()]")
+    source = source.replace("TOP = str(HERE)", f"import duckdb; FOLDER = {folder!r}")
+    project.create(source, {"tables/t.txt": "new", "../tables/t.txt": "new"})
+
+
+@pytest.mark.parametrize("folder", ["tables", "../tables"])
+def test_compiled_code_that_finds_nothing_in_a_missing_folder_moves(project, folder):  # noqa: F811
+    create_reader(project, os.path.normpath(f"{project.path}/{folder}"))
+    assert project.submit(first_on_other=["use"]) == ["new"]
+
+
+def test_a_folder_that_compiled_code_may_read_on_another_disk_is_named(project):  # noqa: F811
+    create_reader(project, "~/tables", queue="far")
+    project.submit()
+    assert f"{OWN_DISK}: inputs on other (" in project.said
+
+
 def test_a_program_that_creates_the_folder_of_the_project_moves(project):  # noqa: F811
     create(project, unobserved("mkdir -p {TOP}/out; echo a > {TOP}/out/a"), copy=None)
     project.submit(first_on_other=["use"])

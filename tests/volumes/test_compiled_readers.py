@@ -14,12 +14,15 @@ pytestmark = pytest.mark.system
 netCDF4 = pytest.importorskip("netCDF4")
 
 FLOW = """
-import json, os, types
+import configparser, json, os, types
 from pathlib import Path
 import helper
 from meshflow import task, workflow
 
 CONFIG = json.loads(Path("config.json").read_text())
+NAMESPACE = types.SimpleNamespace(**CONFIG)
+PARSER = configparser.ConfigParser()
+PARSER["paths"] = CONFIG
 REF = {ref!r}
 
 @task({files})
@@ -42,6 +45,8 @@ CODES = {
     "settings": f"folder = json.load(open('config.json'))['ref_dir']; {READ}",
     "attribute": f"folder = types.SimpleNamespace(**json.load(open('config.json'))).ref_dir; print('order'); {READ}",
     "global settings": f"folder = CONFIG['ref_dir']; {READ}",
+    "namespace": f"folder = NAMESPACE.ref_dir; {READ}",
+    "parser": f"folder = PARSER['paths']['ref_dir']; {READ}",
     "constant": f"folder = REF; {READ}",
     "argument": READ,
     "module": "value = helper.value_in(name)",
@@ -162,3 +167,46 @@ def test_removed_outputs_return(client, top, other_count):
         (top / f"out/{day}_double.nc").unlink()
     completed(run(client, top))
     assert [value_in(top / f"out/{day}_double.nc") for day in days] == [2] * len(days)
+
+
+def test_a_row_repeats_after_an_edit_of_its_own_file(client, top):
+    days = ["mon", "tue"]
+    for day in days:
+        save(top / "grids", 1, day)
+    write(top, {"flow.py": ROWS.format(folder="out", days=days)})
+    completed(run(client, top))
+    save(top / "grids", 2, "tue")
+    completed(run(client, top))
+    assert [value_in(top / f"out/{day}_double.nc") for day in days] == [2, 4]
+
+
+def test_a_copy_of_the_project_gets_its_own_results(client, top, monkeypatch):
+    for value in (1, 2):
+        copy = top.parent / f"copy{value}"
+        save(copy / "grids", value, "sun")
+        write(copy, {"flow.py": ROWS.format(folder="grids", days=["sun"])})
+        monkeypatch.chdir(copy)
+        completed(run(client, copy))
+        assert value_in(copy / "grids/sun_double.nc") == 2 * value
+
+
+DERIVED = {
+    "data/masks/a.nc": "folder.replace('images', 'masks')",
+    "data/masks/a_mask.nc": "folder.replace('images', 'masks').replace('.nc', '_mask.nc')",
+    "data/images/a_mask.nc": "folder[:-3] + '_mask.nc'",
+    "data/images/dark.nc": "os.path.dirname(folder) + '/dark.nc'",
+}
+
+
+@pytest.mark.parametrize("path", DERIVED)
+def test_a_path_that_is_derived_from_an_argument_counts(client, top, path):
+    other = top / path
+    save(top / "data/images", 1)
+    save(other.parent, 1, other.stem)
+    code = f"import netCDF4; value = netCDF4.Dataset({DERIVED[path]}).value"
+    write(top, {"flow.py": FLOW.format(ref="", files="", code=code, argument="data/images/a.nc")})
+    completed(run(client, top))
+    assert not ran(run(client, top))
+    save(other.parent, 2, other.stem)
+    completed(run(client, top))
+    assert outputs(top) == {"o": b"2"}

@@ -115,6 +115,31 @@ def test_an_edit_behind_a_link_in_the_folder_is_named(client, top):
     assert f"an earlier state of {top.parent}/disk/ref " in notes(run(client, top))
 
 
+@pytest.mark.parametrize("start", ["$HOME/{from_home}", "${{HOME}}/{from_home}", "{top}"])
+def test_the_default_of_a_variable_counts(client, top, start):
+    start = start.format(top=top.parent, from_home=os.path.relpath(top.parent, os.path.expanduser("~")))
+    write(top, {"c.sh": f'REF="${{REF:-{start}/disk/ref}}"', "a.sh": '. ./c.sh; cat "$REF/$1"'})
+    completed(run(client, top, step("bash a.sh gain")))
+    write(top.parent, {"disk/ref/gain": "2"})
+    assert f"{top.parent}/disk/ref/" in notes(run(client, top)) or outputs(top) == {"o": b"2"}
+
+
+@pytest.mark.parametrize("is_step", [True, False])
+def test_the_folders_in_a_makefile_count(client, top, is_step):
+    folder = f"$(HOME)/{os.path.relpath(top.parent, os.path.expanduser('~'))}" if is_step else "../.."
+    write(top, {"src/Makefile": f"FLAGS = -I{folder}/disk/ref\nall:\n\t@cat $(FLAGS:-I%=%)/gain\n"})
+    command = "make -s -C src"
+    completed(run(client, top, step(command) if is_step else f"ShellTask('s', {command!r}, cache=True)()"))
+    write(top.parent, {"disk/ref/gain": "2"})
+    assert f"{top.parent}/disk/ref/ {MAY_READ}" in notes(run(client, top))
+
+
+def test_a_setting_without_quotes_may_have_a_space(tmp_path):
+    write(tmp_path, {"My Data/a": "", "c.yaml": f"folder: {tmp_path}/My Data  # raw\n"})
+    use = ScriptUse("", (), (), (), may_use_any_file=False)
+    assert f"{tmp_path}/My Data" in words_of(use, [f"{tmp_path}/c.yaml"], (), ()).absolute
+
+
 def test_the_last_file_of_a_very_large_folder_counts(tmp_path, monkeypatch):
     monkeypatch.setattr(possible_inputs, "_MAX_ENTRIES", 2)
     write(tmp_path, dict.fromkeys("abc", "1"))

@@ -16,7 +16,7 @@ from meshflow.dependencies.paths import dependency_name
 from meshflow.packing.calls import Result, remote_folder_of
 from meshflow.processes.runner.calls import Callees, batch_end
 from meshflow.processes.runner.folder_note import PATH_EVENTS, may_name, missing_paths
-from meshflow.processes.runner.own_files import disk_notes
+from meshflow.processes.runner.own_files import configured_notes, disk_notes
 from meshflow.processes.runner.project_guard import NeedsProject, ProjectGuard, roots_of
 from meshflow.processes.runner.reset import ProcessState
 from meshflow.processes.runner.start_folder import StartFolder, unseen_paths
@@ -117,7 +117,7 @@ class CallFolder:
                 guard.note_failure(text)
             ended = batch_end(job, results)
             guard.check_result(ended.value if isinstance(ended.value, bytes) else ended.earlier_results)
-            return self._with_disk_notes(ended, record) if may_name(record, "/") else ended
+            return self._with_disk_notes(ended, record, guard) if may_name(record, "/") else ended
         self.is_spent = True
         return AttemptEnd(State.QUEUED, guard.outcome(), b"", None)
 
@@ -140,9 +140,12 @@ class CallFolder:
         guard.check()
         return results, record
 
-    def _with_disk_notes(self, ended: AttemptEnd, record: bytes) -> AttemptEnd:
-        folders = self._project.folders
-        notes = disk_notes(record, [os.fsdecode(each.path) for each in folders], folders[0].host)
+    def _with_disk_notes(self, ended: AttemptEnd, record: bytes, guard: ProjectGuard) -> AttemptEnd:
+        folders = [os.fsdecode(each.path) for each in self._project.folders]
+        submitter = self._project.folders[0].host
+        notes = disk_notes(record, folders, submitter)
+        if submitter != os.uname().nodename:
+            notes += configured_notes(guard.configured_paths, folders, sees_project=False)
         return replace(ended, outcome=ended.outcome.with_notes(notes)) if ended.state is State.COMPLETED else ended
 
     def _paths_in_arguments(self, job: BatchJob) -> Iterator[str]:

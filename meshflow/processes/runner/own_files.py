@@ -106,7 +106,7 @@ def disk_notes(record: bytes, folders: Iterable[str], submitter: str) -> list[No
 
 
 def configured_notes(paths: Iterable[str], folders: Iterable[str], *, sees_project: bool) -> list[Note]:
-    """The notes for a command whose settings name these paths, outside or inside the `folders` of its project."""
+    """The notes for a task whose settings or code name these paths, outside or inside the `folders` of its project."""
     starts = tuple([f"{each}/" for each in folders])
 
     def is_own(used: Dependency) -> bool:

@@ -112,6 +112,11 @@ class ProjectGuard:
         """The attempt has ended."""
         self._is_watching = False
 
+    @property
+    def configured_paths(self) -> Iterable[str]:
+        """Those of the latest attempt."""
+        return self._recording.configured_paths
+
     def close(self) -> None:
         """No further attempt follows."""
         self._copy.close()
@@ -204,6 +209,7 @@ class ProjectGuard:
         """The attempt has this record, or has found an earlier result with it."""
         with observer.paused():
             self._found = self._found or next(self._project_files(decode(record).dependencies), "")
+            self._found = self._found or self._possible_path()
 
     def note_failure(self, text: str) -> None:
         """The attempt has failed with this `foreign_text`. Compiled code may have missed a file that is newer than
