@@ -11,7 +11,7 @@ from itertools import islice
 from types import ModuleType
 from typing import NamedTuple
 
-from meshflow.dependencies import commands, configured_paths, file_events, states
+from meshflow.dependencies import commands, configured_paths, file_events, possible_inputs, states
 from meshflow.dependencies.literals import identifiers_in, integers_in, packages_in, paths_in, texts_in
 from meshflow.dependencies.named_files import CONFIGURATIONS, NamedFiles, is_file
 from meshflow.dependencies.path_words import words_of
@@ -38,13 +38,14 @@ class ReadingCode(NamedTuple):
     readers: frozenset[str]
     """The packages with such compiled code that it uses."""
 
-    def record_kept(self, recording: Recording, values: Sequence[object]) -> None:
-        """For a task that is no step, and whose result is cached."""
-        recording.script_uses[_use_of(self.functions, values, may_use_any_file="duckdb" in self.readers)] = None
+    def record_files(self, recording: Recording, values: Sequence[object], run: str) -> None:
+        """For a task that is no step. A retry needs them too, so it need not be cached."""
+        use = _use_of(self.functions, values, may_use_any_file="duckdb" in self.readers)
+        recording.events += possible_inputs.dependencies_of([use], recording, run)
         _record_derived_files(recording, self.functions, values)
 
     def record_places(self, recording: Recording, values: Sequence[object]) -> None:
-        """For any task that is no step: the paths that mean other files in another folder, or on another host."""
+        """For such a task or a call: the paths that mean other files in another folder, or on another host."""
         recording.events += file_events._current_folder(INCIDENTAL)
         words = words_of(_use_of(self.functions, values), settings=(), sheets=(), starts=())
         recording.configured_paths |= dict.fromkeys(filter(dependency_name, sorted(words.absolute)))

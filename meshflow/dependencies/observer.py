@@ -285,6 +285,8 @@ class Observer:
         recording = self._recording
         if recording is None:
             return
+        if not self._is_staged and self._compiled.are_loaded() and self._compiled.readers():
+            self._handle(self._record_compiled_reads, ())
         if kept or self._packages or self._code.packages or recording.programs or recording.possible_paths:
             self._handle(self._record_versions, (kept,))
 
@@ -296,16 +298,28 @@ class Observer:
         recording.events += self.versions.of(names)
         for code, packages, path in recording.programs:
             recording.events += self.versions.of_command(code, packages, path, os.fsdecode(self._path) or os.defpath)
-        if kept and not self._is_staged and (reading := self._reading_code(self._functions)):
-            reading.record_kept(recording, self._values)
         if kept and recording.script_uses:
             from meshflow.dependencies import possible_inputs  # Only cached scripts need it.
 
-            recording.events += possible_inputs.dependencies_of(recording, self._run)
+            recording.events += possible_inputs.dependencies_of(recording.script_uses, recording, self._run)
         if recording.possible_paths:
             from meshflow.dependencies import possible_inputs  # Few commands need it.
 
             recording.events += possible_inputs.versions_of(recording.possible_paths, self._run)
+
+    def _record_compiled_reads(self, recording: Recording, _: object) -> None:
+        if reading := self._reading_code(self._functions):
+            reading.record_places(recording, self._values)
+            reading.record_files(recording, self._values, self._run)
+
+    def record_batch(self) -> None:
+        """Calls whose results are not kept have ended on a host that does not see their project."""
+        if self._recording is not None and self._compiled.are_loaded():
+            self._handle(self._record_batch, ())
+
+    def _record_batch(self, recording: Recording, _: object) -> None:
+        if reading := self._reading_code(self._functions):
+            reading.record_places(recording, ())
 
     def record_step_call(self, function: object, arguments: Sequence[object]) -> None:
         """The function of a step has returned or raised, and no output is published yet."""
@@ -403,8 +417,6 @@ class Observer:
         for path in (*self._code.paths, *paths_in(self._values)):
             if (path[:1] == "/" or not self._is_staged) and states.kind_of(states.status_of(path)) == dependencies.FILE:
                 file_events.record_path(recording, path)
-        if not self._is_staged and (reading := self._reading_code(self._functions)):
-            reading.record_places(recording, self._values)
         if "duckdb" in sys.modules and not self._is_staged:
             from meshflow.dependencies import queries  # Few tasks need it.
 

@@ -55,7 +55,7 @@ _NO_RESULT = re.compile(r"[/.](?:logs?|tmp|err)(?:/|$)")
 
 
 class _Search:
-    """For one command that has ended."""
+    """For one command or function that has ended."""
 
     def __init__(self, use: ScriptUse, recording: Recording, run: str) -> None:
         known = recording.known_files
@@ -70,6 +70,9 @@ class _Search:
         """Whether many attempts may have this code. Nobody tells the calls of a map from others."""
         self._listed: set[str] = set()
         """The folders of which it has taken the look that its peers share."""
+        observed = self._of_row(recording.referenced_files) if use.is_function else ()
+        self._observed_folders = {*map(os.path.dirname, observed)}
+        """Those with a file of its row whose path the observer has seen. A new sample there must give no note."""
         self._starts = _start_folders(use)
         self._words = words_of(use, self._small_files(SETTINGS), self._small_files(_SHEETS), self._starts)
 
@@ -113,12 +116,13 @@ class _Search:
 
     def _whole(self, folder: str, depth: int) -> Iterator[Dependency]:
         yield from self._files(folder, _ALL)
-        if not self._state(folder, _ALL):
+        if folder in self._observed_folders or not self._state(folder, _ALL):
             yield from self._parts_of(folder, depth)
 
     def _files(self, folder: str, ending: str) -> Iterator[Dependency]:
         if state := self._state(folder, ending):
-            yield Dependency(Kind.PACKAGE, folder, state, POSSIBLE_INPUTS + ending)
+            if folder not in self._observed_folders:
+                yield Dependency(Kind.PACKAGE, folder, state, POSSIBLE_INPUTS + ending)
             if self._use.is_function and self._recording.is_row:
                 names = [name for name in self._of_row(self._own_names(folder)) if name.endswith(ending)]
                 yield from self._inputs([*filter(self._recording.is_older, [f"{folder}/{name}" for name in names])])
@@ -202,9 +206,9 @@ def _subfolders_if_large(folder: str) -> list[str] | None:
     return [each.name for each in states.entries_of(folder) if states.is_folder(each)]
 
 
-def dependencies_of(recording: Recording, run: str) -> list[Dependency]:
-    """The versions and outputs for an attempt whose commands have ended."""
-    return [each for use in recording.script_uses for each in _Search(use, recording, run).dependencies()]
+def dependencies_of(uses: Iterable[ScriptUse], recording: Recording, run: str) -> list[Dependency]:
+    """The versions and outputs for an attempt whose code has ended."""
+    return [each for use in uses for each in _Search(use, recording, run).dependencies()]
 
 
 def versions_of(paths: Iterable[str], run: str) -> list[Dependency]:

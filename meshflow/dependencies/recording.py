@@ -20,7 +20,7 @@ from typing import NamedTuple
 
 from meshflow.dependencies import commands, states
 from meshflow.dependencies.deferred_paths import DeferredPaths
-from meshflow.dependencies.named_files import NamedFiles
+from meshflow.dependencies.named_files import NamedFiles, is_file
 from meshflow.dependencies.paths import CodeVersion, absolute_path, dependency_name, with_parents
 from meshflow.protocol.dependencies import ABSENT, FILE, FOLDER, POSSIBLE, Dependency, Kind
 from meshflow.system.file_times import is_since, latest_ns
@@ -304,6 +304,11 @@ class Recording:
     def known_files(self) -> list[str]:
         """The existing files that the attempt has read, or that its commands name."""
         return [*self._read, *(path for path, state in self._initial_states.items() if state)]
+
+    @property
+    def referenced_files(self) -> list[str]:
+        """The existing files whose paths the attempt has built."""
+        return [path for path, inode in self._referenced.items() if inode is not None and is_file(path)]
 
     def _watch_target(self, path: str, target: str) -> None:
         for table in (self._outputs, self._absolute):

@@ -79,6 +79,14 @@ def test_compiled_code_that_finds_nothing_in_a_missing_folder_moves(project, fol
     assert project.submit(first_on_other=["use"]) == ["new"]
 
 
+def test_a_call_whose_compiled_code_finds_nothing_moves(project):  # noqa: F811
+    pytest.importorskip("duckdb")
+    source = "import duckdb\nTOP = str(HERE)\n"
+    source += "read = lambda: duckdb.sql(f\"select content from read_text('{TOP}/gai*')\").fetchall()\n"
+    source += "result = len(first_on_other(client, {'': lambda: client.submit(read)})[''])"
+    assert call(project, source) == 1
+
+
 def test_a_folder_that_compiled_code_may_read_on_another_disk_is_named(project):  # noqa: F811
     create_reader(project, "~/tables", queue="far")
     project.submit()

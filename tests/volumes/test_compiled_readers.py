@@ -104,6 +104,13 @@ def test_an_edit_in_a_relative_folder_is_named(client, top):
     assert f"{top}/grids/ {MAY_READ}" in notes(run(client, top))
 
 
+def test_a_new_sample_gives_no_note_if_the_path_is_joined(client, top):
+    create(top, "import netCDF4; value = netCDF4.Dataset(os.path.join(REF, name + '.nc')).value", "")
+    completed(run(client, top))
+    save(top.parent / "disk/ref", 2, "b")
+    assert notes(run(client, top)) == "[]"
+
+
 def test_a_query_of_a_step_counts(client, top):
     pytest.importorskip("duckdb")
     write(top.parent, {"disk/ref/a.csv": "v\n1\n"})
@@ -188,6 +195,15 @@ def test_a_copy_of_the_project_gets_its_own_results(client, top, monkeypatch):
         monkeypatch.chdir(copy)
         completed(run(client, copy))
         assert value_in(copy / "grids/sun_double.nc") == 2 * value
+
+
+def test_a_retry_notices_an_edit_without_the_cache(client, top):
+    save(top / "grids", 1, "sat")
+    write(top, {"flow.py": ROWS.format(folder="out", days=["sat"]).replace("cache=True", "cache=False")})
+    done = completed(run(client, top))
+    save(top / "grids", 2, "sat")
+    completed(done.retry())
+    assert value_in(top / "out/sat_double.nc") == 4
 
 
 DERIVED = {

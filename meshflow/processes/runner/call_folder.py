@@ -132,6 +132,7 @@ class CallFolder:
             if observer.is_recording:  # A cached call has ended the recording.
                 observer.record_values(())
                 observer.record_code(job.payload, [self._callees.function_of(job.payload)])
+                observer.record_batch()
         finally:
             observed_calls.check_record = None
             record = observer.end()
