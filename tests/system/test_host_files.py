@@ -87,6 +87,15 @@ def test_a_call_whose_compiled_code_finds_nothing_moves(project):  # noqa: F811
     assert call(project, source) == 1
 
 
+def test_a_call_moves_for_an_argument_beside_the_project(project):  # noqa: F811
+    pytest.importorskip("duckdb")
+    source = "os.mkdir('../common'); Path('../common/k.txt').write_text('new')\n"
+    source += "import duckdb\nPATTERN = f'{HERE.parent}/common/*.txt'\n"
+    source += "read = lambda pattern: duckdb.sql(f\"select content from read_text('{pattern}')\").fetchall()\n"
+    source += "result = len(first_on_other(client, {'': lambda: client.submit(read, PATTERN)})[''])"
+    assert call(project, source) == 1
+
+
 def test_a_folder_that_compiled_code_may_read_on_another_disk_is_named(project):  # noqa: F811
     create_reader(project, "~/tables", queue="far")
     project.submit()

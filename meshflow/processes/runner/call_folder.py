@@ -106,7 +106,9 @@ class CallFolder:
     def _in_stand_in(self, job: BatchJob, make_calls: _MakeCalls, guard: ProjectGuard) -> AttemptEnd:
         self._state.move_to(guard.stand_in.path)
         guard.is_step = False
-        if named := guard.first_file(self._paths_in_arguments(job)):  # Compiled code could write to a copy.
+        if named := guard.first_file(
+            _paths_in_arguments(job, guard.path_starts)
+        ):  # Compiled code could write to a copy.
             return _returned(named)
         with suppress(NeedsProject):
             results, record = self._guarded(job, make_calls, guard)
@@ -149,11 +151,6 @@ class CallFolder:
             notes += configured_notes(guard.configured_paths, folders, sees_project=False)
         return replace(ended, outcome=ended.outcome.with_notes(notes)) if ended.state is State.COMPLETED else ended
 
-    def _paths_in_arguments(self, job: BatchJob) -> Iterator[str]:
-        for root in map(os.fsencode, self._roots):
-            for data in [each for each in job.calls if root in each]:
-                yield from map(os.fsdecode, re.findall(re.escape(root) + _REST_OF_PATH, data))
-
     def _misses_node_file(self, results: list[Result], is_in_project: Callable[[str], bool]) -> bool:
         """Whether a call has failed for a relative path that only the folder of the node has."""
         paths = (path for text in _error_texts(results) for path in missing_paths(text))
@@ -187,6 +184,12 @@ class _OwnPaths:
             if is_data and frames.is_observed(sys._getframe(1)):
                 self._used.append(path)
                 self._roots = ()
+
+
+def _paths_in_arguments(job: BatchJob, starts: tuple[str, ...]) -> Iterator[str]:
+    for start in map(os.fsencode, starts):
+        for data in [each for each in job.calls if start in each]:
+            yield from map(os.fsdecode, re.findall(re.escape(start) + _REST_OF_PATH, data))
 
 
 def _error_texts(results: list[Result]) -> list[str]:

@@ -113,6 +113,11 @@ class ProjectGuard:
         self._is_watching = False
 
     @property
+    def path_starts(self) -> tuple[str, ...]:
+        """Those of the absolute paths in and beside the project."""
+        return self._roots + self._parents
+
+    @property
     def configured_paths(self) -> Iterable[str]:
         """Those of the latest attempt."""
         return self._recording.configured_paths
