@@ -395,7 +395,8 @@ def test_the_other_files_of_such_a_row_are_named_also_outside_the_project(client
 
 def test_a_retry_of_such_a_row_notices_the_other_files_without_the_cache(client, top):
     write(top, {"scripts/a.sh": "D=in; cat $D/$1.csv $D/$(echo s9).csv", **{f"in/s{n}.csv": "a" for n in range(300)}})
-    done = completed(run(client, top, "ShellTask('s', 'bash scripts/a.sh $s > out/o').map([{'s': 's1'}])"))
+    line = "ShellTask('s', 'bash scripts/a.sh $s > out/o', cache=False).map([{'s': 's1'}])"
+    done = completed(run(client, top, line))
     write(top, {"in/s9.csv": "edited"})
     completed(done.retry(remake=True))
     assert outputs(top) == {"o": b"aedited"}
