@@ -23,7 +23,7 @@ import threading
 import time
 import weakref
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from concurrent import futures
 from concurrent.futures import process
 from concurrent.futures.process import BrokenProcessPool
@@ -189,7 +189,8 @@ class Executor(futures.Executor):
         iterator is closed, calls that have not started are cancelled.
 
         All calls are submitted at once. With `buffersize`, as in Python 3.14, only this number is submitted, and one
-        more for each result that is taken. Then the iterables may be endless.
+        more for each result that is taken. Then the iterables may be endless. With the option `batch_size`, it counts
+        slices.
 
         Raises:
             ValueError: `chunksize` or `buffersize` is less than 1.
@@ -204,8 +205,22 @@ class Executor(futures.Executor):
         timeout_s = wait_s(timeout)
         until = None if timeout_s is None else time.monotonic() + timeout_s
         self._pool.check()
-        rows = zip(*iterables, strict=False)
         options, fn = self._options.for_function(fn)
+        if not options.batch_size:
+            return self._map(options, fn, zip(*iterables, strict=False), until, buffersize)
+        from meshflow.session.calls.sliced_map import SlicedMap  # Few programs need it.
+
+        sliced = SlicedMap(fn, iterables, options.batch_size)
+        return sliced.row_results(self._map(options, fn, sliced.arguments(), until, buffersize))
+
+    def _map(
+        self,
+        options: CallOptions,
+        fn: Callable[..., T],
+        rows: Iterator[tuple[Any, ...]],
+        until: float | None,
+        buffersize: int | None,
+    ) -> Generator[T, None, None]:
         function = self._with_initializer(fn)
 
         def submit(rows: Iterable[tuple[Any, ...]]) -> list[CallFuture[T]]:
@@ -408,7 +423,7 @@ class _ExecutorFuture(CallFuture[Any]):
 
 def _in_order(
     waiting: deque[CallFuture[T]], until: float | None, refill: Callable[[], None] = lambda: None
-) -> Iterator[T]:
+) -> Generator[T, None, None]:
     __tracebackhide__ = True  # As in `CallFuture.result`.
     try:
         while waiting:

@@ -100,6 +100,8 @@ class MeshflowBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[m
         self._client = client
         self._with_initializer = initializing(initializer, initargs)
         self._options = CallOptions().changed(options)
+        if self._options.batch_size:
+            raise TypeError("joblib makes its own batches; write Parallel(batch_size=...)")
         self._pending: set[Future[Any]] = set()
         """The batches whose results joblib does not know yet."""
         self._caller: BatchCallerState | None = None

@@ -28,7 +28,7 @@ from meshflow.protocol.records import State, TaskEnded, Value
 from meshflow.protocol.structs import replace
 from meshflow.system.memory_file import MemoryFile
 from meshflow.tasks.foresight import FORESIGHT_KEY, INSTANCES_KEY, RowsUnknown
-from meshflow.tasks.mapping import Mappable, Split
+from meshflow.tasks.mapping import ROW_COUNT_KEY, Mappable, Split
 from meshflow.volumes.output_files import OUTPUTS_KEY
 
 _STORED_BYTES = 16 * 1024 * 1024
@@ -99,6 +99,8 @@ def split_of(task: Mappable, job: TaskJob, files: dict[str, MemoryFile]) -> tupl
     result = empty_map_result()
     if task._foretells:
         result[FORESIGHT_KEY] = split.foresight
+    if split.row_count:
+        result[ROW_COUNT_KEY] = split.row_count
     rows, file = _dump(task, split.rows, job, files)
     ended = AttemptEnd(
         State.COMPLETED, Outcome(Cause.NONE, f"{len(rows)} rows"), dump_inline(result), None, rows, rows_file=file

@@ -189,7 +189,8 @@ class Client(Session):
 
     def map(self, function: Callable[..., T], /, *iterables: Iterable[Any], **keywords: Any) -> "list[CallFuture[T]]":
         """Call a function for each element, or for each row of several iterables; the shortest iterable counts. Returns
-        the futures of the calls, in order. Each call gets all `keywords`. Short calls are sent together.
+        the futures of the calls, in order. Each call gets all `keywords`. Short calls are sent together. With the
+        option `batch_size`, each call gets a slice, and there is still one future for each row.
 
         Raises: as `submit` of a function, and a TypeError if the function does not take a keyword.
         """

@@ -10,7 +10,7 @@ from meshflow.dependencies.check import ON_DISK, ON_VOLUMES, View, current_state
 from meshflow.dependencies.paths import CodeVersion
 from meshflow.dependencies.versions import Versions
 from meshflow.fingerprints.digest import digest_of
-from meshflow.models.task_data import returned_by
+from meshflow.models.task_data import element_of
 from meshflow.packing.datasets import load_data
 from meshflow.packing.rows import Element
 from meshflow.packing.submission import pack_dag
@@ -194,6 +194,6 @@ def differences_of_files(wanted: Sequence[Dependency]) -> dict[Dependency, str]:
 def _row_digest(row: bytes, result: bytes | None) -> str:
     with suppress(Exception):  # Unpickling runs the user's code.
         data = None if result is None else load_data(result)
-        cells = tuple(returned_by(data) if cell is Element and data is not None else cell for cell in load(row))
+        cells = tuple(element_of(data) if cell is Element and data is not None else cell for cell in load(row))
         return digest_of(row_identity(cells, entries_of(data or ())))
     return ""

@@ -76,6 +76,10 @@ def _duration(value: object) -> float:
     return min(positive_seconds(value), MAX_AMOUNT - 1)
 
 
+def _batch_size(value: object) -> int:
+    return min(count(value, 1), 2**32)  # No list is longer.
+
+
 def _rate(value: object) -> tuple[int, float]:
     """A number of starts, and the seconds in which they are allowed."""
     starts, _, period = map(str.strip, str(value).partition("/"))
@@ -153,6 +157,7 @@ OPTIONS = {
     "copy_inputs": Option(_flag, None, For.STEPS | For.WORKFLOWS),
     "trace": Option(_flag, None, For.STEPS | For.WORKFLOWS),
     "strict": Option(_flag, None, For.STEPS | For.WORKFLOWS),
+    "batch_size": Option(_batch_size, None, For.STEPS | For.CALLS),  # Steps with files refuse it.
     "remake": Option(_flag, False, For.CALLS),
     "here": Option(_flag, False, For.CALLS | For.DURABLE_CALLS),
     "pool": Option(_text, None, For.DURABLE_CALLS),

@@ -12,6 +12,7 @@ from copy import deepcopy
 from typing import Any, Self
 
 from meshflow.errors import DataInvalidAlias, DataInvalidIndex, DataMergeConflict
+from meshflow.models.slices import SliceResult, results_in
 
 RETURNED = "meshflow.returned"
 """The key for the result of a decorated task. The value is a tuple with one element, which is never merged."""
@@ -289,8 +290,21 @@ def empty_map_result() -> MultiTaskData:
 
 
 def append_instance_result(items: MultiTaskData, result: MultiTaskData) -> None:
-    """Append the result of the next instance, or None if it was stopped, to a list that `empty_map_result` has made."""
-    items.default_dataset[RETURNED][0].append(returned_by(result))
+    """Append the `instance_results` of the next instance to a list that `empty_map_result` has made."""
+    items.default_dataset[RETURNED][0].extend(instance_results(result))
+
+
+def instance_results(result: MultiTaskData) -> list[Any]:
+    """What an instance adds to the result of its map: its value, or None if it was stopped; for a slice, the result for
+    each row."""
+    held = result.default_dataset.get(RETURNED, (None,))
+    return results_in(held.value) if type(held) is SliceResult else [held[0]]
+
+
+def element_of(result: MultiTaskData) -> Any:
+    """What an instance passes to the instance that follows it: its value, or the results of its slice."""
+    held = result.default_dataset.get(RETURNED, (None,))
+    return results_in(held.value) if type(held) is SliceResult else held[0]
 
 
 def returned_by(result: MultiTaskData) -> Any:

@@ -5,16 +5,20 @@ from itertools import islice
 from typing import Any
 
 from meshflow.errors import PickleFailed, UsageError
-from meshflow.models.wiring import Handle, ValueOf, Wiring, map_leaves
+from meshflow.models.task import BaseTask
+from meshflow.models.wiring import Handle, PartOf, ValueOf, Wiring, map_leaves
 from meshflow.pickling.pickler import dump_parts
 from meshflow.pickling.run_data import MIN_BYTES
-from meshflow.tasks.mapping import MAX_ROWS, as_list
+from meshflow.tasks.mapping import as_list, max_rows, slice_size_of
 
 _ALWAYS_SENDABLE = (int, float, bool, str, type(None), ValueOf)
 
 
-def wire_lists(wiring: Wiring, name: str, called: str, lists: Sequence[Any]) -> tuple[list[Any], dict[str, None]]:
-    """The positional arguments of `called.map()` for the task `name`, and the tasks from which they come.
+def wire_lists(
+    wiring: Wiring, name: str, called: str, lists: Sequence[Any], slice_size: int | None = None
+) -> tuple[list[Any], dict[str, None]]:
+    """The positional arguments of `called.map()` for the task `name`, and the tasks from which they come. `slice_size`
+    is its `batch_size`.
 
     Raises:
         UsageError: there is none, or one is neither a list nor a task.
@@ -23,14 +27,46 @@ def wire_lists(wiring: Wiring, name: str, called: str, lists: Sequence[Any]) -> 
         raise UsageError(f"{called}.map() needs something to map over; give it a list or a task as an argument")
     from meshflow.tasks.call_values import as_generated  # Task processes do not need it.
 
-    lists = [as_generated(islice(each, MAX_ROWS + 1)) if isinstance(each, Iterator) else each for each in lists]
+    most = max_rows(slice_size)
+    lists = [as_generated(islice(each, most + 1)) if isinstance(each, Iterator) else each for each in lists]
     lists = [
-        each if isinstance(each, Handle) else as_list(each, f"argument {index} of {called}.map()")
+        each if isinstance(each, Handle) else as_list(each, f"argument {index} of {called}.map()", slice_size)
         for index, each in enumerate(lists, 1)
     ]
     parents: dict[str, None] = {}
     wire = wiring.handle_replacer(name, parents)
-    return [wire_argument(each, wire, str(index), name) for index, each in enumerate(lists, 1)], parents
+    wired = [wire_argument(each, wire, str(index), name) for index, each in enumerate(lists, 1)]
+    return [_whole_unless_aligned(wiring, each, slice_size) for each in wired], parents
+
+
+def _whole_unless_aligned(wiring: Wiring, wired: Any, slice_size: int | None) -> Any:
+    """A map can only follow instances that have the same rows as its own. For a `PartOf`, it waits for all of them."""
+    is_aligned = type(wired) is not ValueOf or slice_size_of(wiring.task(wired.task)) == slice_size
+    return wired if is_aligned else PartOf(wired.task, ())
+
+
+def check_pairing(wiring: Wiring, called: str, lists: Sequence[Any], slice_size: int | None = None) -> None:
+    """For the result of `wire_lists`, if the lists are paired by position.
+
+    Raises:
+        UsageError: they may lack different rows, and are joined because of a `batch_size`, which closes the gaps.
+    """
+    origins = [_maps_up_to(wiring, each.task) for each in lists if isinstance(each, ValueOf)] if len(lists) > 1 else []
+    gaps = {frozenset(each.name for each in maps if each.skips_failed) for maps in origins} - {frozenset[str]()}
+    if len(gaps) > 1 and (slice_size or any(slice_size_of(each) for maps in origins for each in maps)):
+        names = ", ".join(map(repr, sorted(set[str]().union(*gaps))))
+        raise UsageError(
+            f"{called}.map() pairs lists that may lack different rows, because {names} have skip_failed; with "
+            "batch_size, their rows would not match, so let one map return all values of a row"
+        )
+
+
+def _maps_up_to(wiring: Wiring, name: str) -> list[BaseTask]:
+    """The maps among this task and those whose results are split for it, directly or not."""
+    names = [name]
+    for each in names:
+        names += [parent for parent in wiring.task(each).splits or () if parent not in names]
+    return [task for task in map(wiring.task, names) if task.splits is not None]
 
 
 def wire_argument(value: Any, wire: Callable[[Any], Any], parameter: str, task: str) -> Any:

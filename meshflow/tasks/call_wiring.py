@@ -55,9 +55,16 @@ class WiredCall(NamedTuple):
 
 
 def evaluated(argument: Any) -> Any:
-    """The argument, or the elements of a generator, which may call tasks itself."""
+    """The argument, or the elements of a generator, which may call tasks itself.
+
+    Raises:
+        UsageError: the generator is too long, and may be endless.
+    """
     if isinstance(argument, GeneratorType | map):
-        return as_generated(islice(argument, MAX_ROWS + 1))
+        elements = as_generated(islice(argument, MAX_ROWS + 1))
+        if len(elements) > MAX_ROWS:
+            raise UsageError(f"a generator in the call of a task has more than {MAX_ROWS} elements; give a list")
+        return elements
     return [*argument] if isinstance(argument, ValuesView) else argument
 
 

@@ -29,7 +29,7 @@ from meshflow.models.task_data import RETURNED, MultiTaskData
 from meshflow.models.wiring import Cell, Wiring, current_wiring
 from meshflow.models.workflow_function import WorkflowFunction
 from meshflow.pickling import random_streams
-from meshflow.tasks.call_arguments import wire_argument, wire_lists
+from meshflow.tasks.call_arguments import check_pairing, wire_argument, wire_lists
 from meshflow.tasks.mapping import MAX_ROWS as MAX_ROWS
 from meshflow.tasks.mapping import Mappable
 from meshflow.tasks.options import ChangedOptions, TaskOptions, task_options, with_defaults
@@ -170,6 +170,14 @@ class MappedTask(Mappable, DecoratedTask):
         return positional_names(self._function)[is_method:]
 
 
+def _map_class(batch_size: int | None) -> Callable[..., MappedTask]:
+    if batch_size is None:
+        return MappedTask
+    from meshflow.tasks.batched_task import BatchedTask  # Few workflows need it.
+
+    return functools.partial(BatchedTask, batch_size)
+
+
 def _name_of(function: Callable[..., object]) -> str:
     if isinstance(function, functools.partial):
         return _name_of(function.func)
@@ -218,7 +226,7 @@ class TaskFunction(Generic[T]):
         if isinstance(function, FunctionType):
             calling.task_codes.add(function.__code__)
         self._options = named
-        read_options(f"task {self.name!r}", {"env": named.get("env"), "trace": named.get("trace")})
+        read_options(f"task {self.name!r}", {each: named.get(each) for each in ("env", "trace", "batch_size")})
         if options.get("inputs") or options.get("outputs") or options.get("log"):
             from meshflow.tasks.function_step import FunctionStep  # Few workflows need it.
 
@@ -312,7 +320,8 @@ class TaskFunction(Generic[T]):
 
         Positional arguments are lists, arrays or generators, or tasks that will return a list or an array, and each
         call gets one element of each. Keyword arguments are the same for all calls, and `after=` is as for a call. The
-        value of the returned handle is the list of all results, in order.
+        value of the returned handle is the list of all results, in order. With the option `batch_size`, each call gets
+        a slice of each list, array or DataFrame, and returns one result for each row.
 
         Raises:
             UsageError: as for a single call, or a positional argument is neither a list nor a task.
@@ -324,16 +333,22 @@ class TaskFunction(Generic[T]):
         if self._step is not None:
             return self._current_step().map(*lists, **keywords)
         name, after = wiring.unique_name(self.name), self._pop_after(keywords)
-        columns, splits = wire_lists(wiring, name, self.name, lists)
+        size = self._slice_size()
+        columns, splits = wire_lists(wiring, name, self.name, lists, size)
+        check_pairing(wiring, self.name, columns, size)
         function, bound, shared = self._wire_call(wiring, name, tuple(map(Cell, range(len(lists)))), keywords)
         parents = splits | shared
         only_split = [parent for parent in splits if parent not in shared]
         ordered, options = tuple(wiring.ordered(parents)), self._task_options(wiring)
-        task = MappedTask(name, function, columns, bound.args, bound.kwargs, ordered, only_split, **options)
+        task = _map_class(size)(name, function, columns, bound.args, bound.kwargs, ordered, only_split, **options)
         task._share_limit(_name_of(self.function))
         if options.get("timeout") is not None and "timeout" not in self._options:
             task._has_default_timeout = True
         return as_table(wiring.order(wiring.add(task, parents), after))
+
+    def _slice_size(self) -> int | None:
+        size = self._options.get("batch_size")
+        return None if size is None else OPTIONS["batch_size"].reader(size)
 
     def _examples(self, wiring: Wiring) -> list[BaseTask]:
         """See `callees.py`."""

@@ -17,12 +17,14 @@ from meshflow.errors import NoValueSent, TaskFailed, UsageError
 from meshflow.models import calling
 from meshflow.models.retry_filter import allows_retry, read_filter
 from meshflow.models.sent_values import pack_value, unpack_value
+from meshflow.models.slices import results_in, slices_of
 from meshflow.models.task_context import TaskContext
 from meshflow.models.wiring import map_leaves
 from meshflow.models.workflow_function import WorkflowFunction
 from meshflow.tasks.call_handle import CallHandle
 from meshflow.tasks.call_wiring import Scope, evaluated, wire_call
 from meshflow.tasks.function_task import TaskFunction
+from meshflow.tasks.mapping import as_list, check_lengths
 from meshflow.tasks.signatures import injected_names
 
 _NEEDS_MESH = "needs a mesh; test it with the pytest fixture `mesh`"
@@ -36,7 +38,7 @@ _unread: ContextVar[dict["_FinishedCall", None]] = ContextVar("unread")
 @contextmanager
 def inline(answers: Mapping[str, Sequence[object]] | None = None) -> Iterator[None]:
     """For unit tests: within this block, tasks and workflow functions run at once, in this process, and return
-    finished handles. `sleep` takes no time. Of the options, only `retries` and `retry_on` count.
+    finished handles. `sleep` takes no time. Of the options, only `retries`, `retry_on` and `batch_size` count.
 
     Args:
         answers: For each name of a `wait_for`, the list of its values. After the last one, a wait times out.
@@ -147,7 +149,17 @@ def _resolved(value: Any) -> Any:
 
 
 def _run_map(task: TaskFunction[Any], lists: Sequence[Any], keywords: dict[str, Any]) -> list[Any]:
-    return [_run_task(task, row, {**keywords}) for row in zip(*lists, strict=True)]
+    size = task._slice_size()
+    if size is None:
+        return [_run_task(task, row, {**keywords}) for row in zip(*lists, strict=True)]
+    lists = [as_list(each, f"argument {index} of {task.name}.map()", size) for index, each in enumerate(lists, 1)]
+    check_lengths(task.name, lists)
+    results = []
+    for place, parts in slices_of(lists, size):
+        returned = _run_task(task, parts, {**keywords})
+        place.check(task.name, returned)
+        results += results_in(returned)
+    return results
 
 
 def _run_task(task: TaskFunction[Any], arguments: Sequence[Any], keywords: dict[str, Any]) -> Any:

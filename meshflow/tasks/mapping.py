@@ -13,7 +13,8 @@ from types import MappingProxyType
 from typing import Any, NamedTuple, Self
 
 from meshflow.errors import UsageError
-from meshflow.models.task_data import MultiTaskData, returned_by
+from meshflow.models.slices import is_table
+from meshflow.models.task_data import MultiTaskData, element_of
 from meshflow.models.wiring import Cell, PartOf, ValueOf, map_leaves
 from meshflow.packing.rows import Element
 from meshflow.pickling import random_streams
@@ -30,8 +31,11 @@ from meshflow.volumes.output_files import entries_of
 MAX_ROWS = 100_000
 """The maximum number of elements over which a task can be mapped. Each takes about 1 KB at the owner of the run."""
 
+ROW_COUNT_KEY = "meshflow.row_count"
+"""The key for `Split.row_count` in the result of a split."""
+
 _LIST_TYPES = (list, tuple, range)
-_CHUNKS_HINT = "map over chunks of them instead"
+_CHUNKS_HINT = "map over chunks of them instead, as a @task with batch_size does"
 
 
 _Files = Mapping[tuple[int, str, str], tuple[FileRef, ...]]
@@ -48,6 +52,8 @@ class Split(NamedTuple):
     """None: its instances follow those with their own numbers."""
     results: Sequence[object] = ()
     """What the first instances would return, if they need no jobs for it."""
+    row_count: int = 0
+    """With `batch_size`: the length of the lists, of which `rows` are the slices."""
 
 
 class Mappable(WiredTask):
@@ -71,6 +77,11 @@ class Mappable(WiredTask):
         """Those of them whose values are lists themselves, and not inside a list."""
         inside = inside_lists(self._lists if self._splits else ())
         return tuple(parent for parent in self._splits or () if parent not in inside)
+
+    @property
+    def slice_size(self) -> int | None:
+        """The number of rows that each instance gets as a slice; None: it gets the elements of one row."""
+        return None
 
     def _count_rows(self) -> int:
         return next((len(each) for each in self._lists if isinstance(each, _LIST_TYPES)), 0)
@@ -97,21 +108,21 @@ class Mappable(WiredTask):
             UsageError: an argument of `map` is not a list, the lists have different lengths, or they are too long.
         """
         values = self._pop_parent_results(data) | {parent: [Element] * count for parent, count in counts.items()}
-        lists = [
-            as_list(
-                map_leaves(each, lambda leaf: self._substitute(leaf, values)), f"argument {index} of {self.name}.map()"
-            )
-            for index, each in enumerate(self._lists, 1)
-        ]
-        lengths = [len(each) for each in lists]
-        if len(set(lengths)) > 1:
-            raise UsageError(
-                f"task {self.name!r} is mapped over lists of {lengths} elements; they must be equally long"
-            )
+        lists = self._equal_lists(values)
         rows = list(zip(*lists, strict=True))
         if all(map(random_streams.are_leaves, lists)):
             return rows
         return [*map(functools.partial(with_own_streams, random_streams.UseCounter()), rows)]
+
+    def _equal_lists(self, values: Mapping[str, Any]) -> list[Sequence[Any]]:
+        """The lists, with these results of the parents. Raises as `rows`."""
+        filled = [map_leaves(each, lambda leaf: self._substitute(leaf, values)) for each in self._lists]
+        lists = [
+            as_list(each, f"argument {index} of {self.name}.map()", self.slice_size)
+            for index, each in enumerate(filled, 1)
+        ]
+        check_lengths(self.name, lists)
+        return lists
 
     def _split(self, data: MultiTaskData, counts: Mapping[str, int], numbers: Mapping[str, Sequence[int]]) -> Split:
         """`numbers` are those of the instances whose results are in the lists of the other mapped parents.
@@ -198,7 +209,7 @@ class Mappable(WiredTask):
             parent: Any = self._lists[column]
             if elements is None or parent.task not in elements:
                 raise UsageError(f"task {instance!r} has not got its element of {parent.task!r}; retry the run")
-            cells[column] = returned_by(elements[parent.task])
+            cells[column] = element_of(elements[parent.task])
             if files := entries_of(elements[parent.task]):
                 self._row_files = {**self._row_files, **files}
         self._name, self._row, self._lists = instance, tuple(cells), ()
@@ -208,14 +219,21 @@ class Mappable(WiredTask):
         return self._row[leaf.column] if isinstance(leaf, Cell) else super()._substitute(leaf, values)
 
 
-def as_list(value: Any, what: str) -> Sequence[Any]:
-    """The elements of an argument of a map, which is `what`. Of an array, these are its rows.
+def max_rows(slice_size: int | None) -> int:
+    """The maximum length of the lists of a map with this `batch_size`."""
+    return MAX_ROWS * (slice_size or 1)
+
+
+def as_list(value: Any, what: str, slice_size: int | None = None) -> Sequence[Any]:
+    """The elements of an argument of a map, which is `what`. Of an array, these are its rows. With a `slice_size`, an
+    array or a DataFrame stays as it is.
 
     Raises:
         UsageError: it has none, or none in a clear order, or too many.
     """
     found: Sequence[Any] | None = None
-    if isinstance(value, _LIST_TYPES):
+    most = max_rows(slice_size)
+    if isinstance(value, _LIST_TYPES) or (slice_size and is_table(value)):
         found = value
     elif isinstance(value, Mapping):
         hint = "map over its .values() or .items(), or give it as a keyword argument if all calls are to get it"
@@ -226,12 +244,25 @@ def as_list(value: Any, what: str) -> Sequence[Any]:
     elif isinstance(value, str | bytes) or not isinstance(value, Iterable) or getattr(value, "ndim", 1) == 0:
         hint = "give a list or a task that returns one, or a keyword argument if all calls are to get the same"
     else:
-        found = list(islice(value, MAX_ROWS + 1))
+        found = list(islice(value, most + 1))
     if found is None:
         raise UsageError(f"{what} is {type(value).__name__} {value!r:.80}, which is no list to map over; {hint}")
-    if len(found) > MAX_ROWS:
-        raise UsageError(f"{what} has more than {MAX_ROWS} elements; {_CHUNKS_HINT}")
+    if len(found) > most:
+        hint = f"choose a batch_size that gives at most {MAX_ROWS} slices" if slice_size else _CHUNKS_HINT
+        raise UsageError(f"{what} has more than {most} elements; {hint}")
     return found
+
+
+def check_lengths(task: str, lists: Iterable[Sequence[Any]]) -> None:
+    """Raises UsageError: the lists of this mapped task have different lengths."""
+    lengths = [len(each) for each in lists]
+    if len(set(lengths)) > 1:
+        raise UsageError(f"task {task!r} is mapped over lists of {lengths} elements; they must be equally long")
+
+
+def slice_size_of(task: object) -> int | None:
+    """The `batch_size` of a map; None for all other tasks."""
+    return task.slice_size if isinstance(task, Mappable) else None
 
 
 def columns_of(parameters: Sequence[str], rows: Sequence[tuple[Any, ...]]) -> dict[str, list[Any]]:

@@ -61,9 +61,10 @@ class StepOptions(TaskOptions, total=False):
 
 
 class ChangedOptions(StepOptions, total=False):
-    """The same with `env`, which the classes of steps have as a parameter of their own."""
+    """The same with `env`, which the classes of steps have as their own parameter, and `batch_size` of `@task`."""
 
     env: Mapping[str, str | int] | None
+    batch_size: int | None
 
 
 def with_defaults(defaults: Mapping[str, Any], own: Mapping[str, Any]) -> dict[str, Any]:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from meshflow.errors import UsageError
 from meshflow.models.task import BaseTask
 from meshflow.models.wiring import Cell, Handle, ValueOf, Wiring, map_leaves
-from meshflow.tasks.call_arguments import wire_argument, wire_lists
+from meshflow.tasks.call_arguments import check_pairing, wire_argument, wire_lists
 from meshflow.tasks.mapping import inside_lists
 from meshflow.tasks.row_files import MergedMap
 from meshflow.tasks.step_call import StepCall, UniqueOutputs, result_argument
@@ -59,6 +59,7 @@ def add_step(
     step._keywords = {name: wire_argument(each, wire, name, step.name) for name, each in keywords.items()}
     step._parents = tuple(wiring.ordered(listed | shared))
     if is_mapped:
+        check_pairing(wiring, called, lists)
         step._lists = tuple(lists)
     step._inputs.check_spelling()
     step._outputs.check_spelling(are_written=True)

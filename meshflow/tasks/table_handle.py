@@ -115,12 +115,14 @@ class TableHandle(Handle[T]):
     def _add_task(
         self, operation: "Operation", tables: Sequence[Table], values: Mapping[str, Table]
     ) -> "TableHandle[Any]":
-        from meshflow.tasks.mapping import as_list
+        from meshflow.tasks.mapping import as_list, slice_size_of
         from meshflow.tasks.step_wiring import add_table
         from meshflow.tasks.table_task import TableTask
 
         def is_map(each: Table) -> bool:
-            return isinstance(each, Handle) and not each._path and each._wiring.task(each.name).splits is not None
+            """Whether it has an instance for each row."""
+            task = each._wiring.task(each.name) if isinstance(each, Handle) and not each._path else None
+            return task is not None and task.splits is not None and not slice_size_of(task)
 
         whole = [each[:] if isinstance(each, Handle) and is_map(each) else each for each in values.values()]
         given = [

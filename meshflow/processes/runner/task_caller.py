@@ -23,7 +23,7 @@ from meshflow.fingerprints.fingerprint import Fingerprints
 from meshflow.ids import workflow_of
 from meshflow.models.action import Action
 from meshflow.models.dag_uses import may_inspect
-from meshflow.models.task_data import RETURNED, returned_by
+from meshflow.models.task_data import RETURNED, MultiTaskData, instance_results, returned_by
 from meshflow.models.wiring import load_defaults, map_leaves
 from meshflow.packing.datasets import dump_inline, load_data
 from meshflow.pickling import random_streams, run_data
@@ -58,7 +58,7 @@ from meshflow.protocol.task_calls import (
 from meshflow.tasks.call_handle import CallHandle
 from meshflow.tasks.call_wiring import Scope, WiredCall, code_of, evaluated, function_of, wire_call
 from meshflow.tasks.deferred_calls import DeferredCalls, WorkflowCall
-from meshflow.tasks.mapping import with_own_streams
+from meshflow.tasks.mapping import slice_size_of, with_own_streams
 from meshflow.tasks.step import Step
 
 if TYPE_CHECKING:
@@ -78,8 +78,8 @@ class TaskCaller:
         bundle = attempt.bundle
         self._job = job
         self._owner = OwnerChannel(client)
-        self._may_forward = may_forward and not isinstance(task, Step)
-        """Whether the result of a call can be the result of the task. A step adds its files."""
+        self._may_forward = may_forward and not isinstance(task, Step) and not slice_size_of(task)
+        """Whether the result of a call can be that of the task. A step adds its files, and a slice is checked."""
         self._calling_loops: set[object] = set()
         self._may_suspend = attempt.may_suspend
         self._settings = CallSettings(task, job, bundle)
@@ -468,7 +468,7 @@ class TaskCaller:
             values += self._owner.ask(CallEnds, ReadValues(key, len(values))).ends[0].values or self._owner.refuse(
                 RunStopping()
             )
-        results = [self._load(value, end.name) for value in values]
+        results = [each for value in values for each in instance_results(self._load(value, end.name))]
         self._retry_warnings.sequence.note_seen(key, is_none=all(each is None for each in results))
         return results if end.is_map else next(iter(results), None)
 
@@ -493,12 +493,12 @@ class TaskCaller:
             raise self._error_of(end.failure)
         return end
 
-    def _load(self, value: Value, task: str) -> Any:
+    def _load(self, value: Value, task: str) -> MultiTaskData:
         assert run_data.fetch_for_task is not None
         content: Any = run_data.fetch_for_task(value.blob, value.size_bytes) if value.blob else value.inline
         if content is None:
             self._owner.refuse(CallsRefused(f"the result of task {task!r} is no longer in the store; retry the run"))
-        return returned_by(load_data(content))
+        return load_data(content)
 
     def _error_of(self, failure: CallFailure) -> BaseException:
         if failure.facts.cause is Cause.RUN_STOPPED:

@@ -28,6 +28,7 @@ from meshflow.session.calls.argument_copies import copies_arguments
 from meshflow.session.calls.calls import BaseCallScope, Calls, CallSender, results_of, trace_calls, traced_since
 from meshflow.session.calls.failed_call import name_call
 from meshflow.session.calls.future import CallFuture, CallStatus
+from meshflow.session.calls.sliced_map import RowFuture, SlicedMap
 from meshflow.sources.program import ProgramCode
 
 P = ParamSpec("P")
@@ -151,6 +152,15 @@ class _Source(CallFuture[Any]):
             listener(mirror)
 
 
+class _RowSource(RowFuture, _Source):
+    """The source for one row of a slice."""
+
+    def __init__(self, whole: CallFuture[Any]) -> None:
+        super().__init__(whole)
+        self.mirror = AsyncFuture(loop=self.owner._loop)
+        self.mirror.source = self
+
+
 class AsyncCalls(Calls):
     """Submits calls from the running event loop, in which it never waits."""
 
@@ -258,13 +268,30 @@ async def map_calls(
 ) -> list[AsyncFuture[T]]:
     """`AsyncClient.map`, after its arguments were copied."""
     since_ns, submitted = traced_since(), list[AsyncFuture[T]]()
-    rows = zip(*iterables, strict=False)
-    with closing(scope._calls.map_steps(scope._options, function, rows, submitted, keywords)) as steps:
+    options, function = scope._options.for_function(function)
+    sliced = SlicedMap(function, [*iterables], options.batch_size) if options.batch_size else None
+    rows = zip(*iterables, strict=False) if sliced is None else sliced.arguments()
+    with closing(scope._calls.map_steps(options, function, rows, submitted, keywords)) as steps:
         for pending in steps:
             await (asyncio.sleep(0) if pending is None else asyncio.wrap_future(pending))
     if since_ns:
         trace_calls("map", submitted, since_ns)
-    return submitted
+    return submitted if sliced is None else await _row_futures(sliced, submitted)
+
+
+async def _row_futures(sliced: SlicedMap, submitted: list[AsyncFuture[Any]]) -> list[AsyncFuture[Any]]:
+    """A future for each row of these calls. If this is cancelled, so are the calls."""
+    _observe(submitted)  # Their rows get their errors.
+    rows: list[Any] = []
+    try:
+        for future in submitted:
+            rows += [each.mirror for each in sliced.row_futures(future.source, _RowSource)]
+            await asyncio.sleep(0)
+    except BaseException:
+        for future in submitted:
+            future.cancel()
+        raise
+    return rows
 
 
 async def gather(given: Any, *, return_exceptions: bool = False) -> Any:

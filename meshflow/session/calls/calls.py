@@ -110,6 +110,8 @@ class CallOptions(Struct):
     """The options that the program has set. They win over those of a `@task` function."""
     retry_on: RetryOn = None
     """Only these exceptions are retried: classes, or a function of the exception. None: all."""
+    batch_size: int | None = None
+    """`map` gives each call a slice of this many rows, and returns a future for each row. None: each gets one row."""
 
     def for_function(self, function: Callable[..., T]) -> "tuple[CallOptions, Callable[..., T]]":
         """The options and the plain function for calls of a function that may have `@task`.
@@ -167,6 +169,7 @@ class Options(NeedOptions, total=False):
     retry_delay: Duration
     backoff: float
     retry_on: RetryOn
+    batch_size: int | None
 
 
 class PreparedFunction:
@@ -640,12 +643,21 @@ class CallScope(BaseCallScope):
     def map(self, function: Callable[..., T], /, *iterables: Iterable[Any], **keywords: Any) -> list[CallFuture[T]]:
         """Call a function for each element, or for each row of several iterables; as `Client.map`."""
         since_ns = traced_since()
+        options, function = self._options.for_function(function)
         # A generator runs code of the user, whose garbage may be large.
         with rarely_collected if all(type(each) in (list, range, tuple) for each in iterables) else nullcontext():
-            submitted = self._calls.map(self._options, function, zip(*iterables, strict=False), keywords)
+            if options.batch_size:
+                from meshflow.session.calls.sliced_map import RowFuture, SlicedMap  # Few programs need it.
+
+                sliced = SlicedMap(function, iterables, options.batch_size)
+                submitted = self._calls.map(options, function, sliced.arguments(), keywords)
+                returned: list[Any] = [row for each in submitted for row in sliced.row_futures(each, RowFuture)]
+            else:
+                submitted = self._calls.map(options, function, zip(*iterables, strict=False), keywords)
+                returned = submitted
         if since_ns:
             trace_calls("map", submitted, since_ns)
-        return submitted
+        return returned
 
 
 def describe_counts(running_count: int, waiting_count: int) -> str:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.ids import flow_run_id
-from meshflow.models.task_data import MultiTaskData, returned_by, value_of
+from meshflow.models.task_data import MultiTaskData, instance_results, value_of
 from meshflow.packing.datasets import load_data
 from meshflow.protocol.graph import Tasks
 from meshflow.protocol.records import RunRecord, State
@@ -287,7 +287,7 @@ def _task_results(
         elif task.instances is None:
             yield from [] if loaded[0] is None else [(task.name, value_of(loaded[0]))]
         elif not loaded or any(data is not None for data in loaded):
-            yield task.name, [None if data is None else returned_by(data) for data in loaded]
+            yield task.name, [each for data in loaded for each in ([None] if data is None else instance_results(data))]
 
 
 def _flow_results(run: RunHandle, view: "RunView", dag: "DagView", missing: list[str]) -> Iterator[tuple[str, Any]]:

@@ -1,0 +1,93 @@
+"""The map of a `@task` with `batch_size`. Each of its instances gets a slice of the lists.
+
+Invariants:
+1. An instance that completes has one result for each row of its slice.
+2. A map only follows one with the same `slice_size` (`call_arguments.py`). Its function gets the same arguments whether
+   it follows or not.
+"""
+
+from collections.abc import Mapping, Sequence
+from functools import partial
+from typing import Any
+
+from meshflow.errors import AbortWorkflow, StopTask, UsageError
+from meshflow.models.action import Action
+from meshflow.models.datastore import DataStoreDocument
+from meshflow.models.signal import TaskSignal
+from meshflow.models.slices import Slice, SliceResult, slices_of
+from meshflow.models.task_context import TaskContext
+from meshflow.models.task_data import RETURNED, MultiTaskData, returned_by
+from meshflow.models.wiring import ValueOf
+from meshflow.packing.rows import Element
+from meshflow.pickling import random_streams
+from meshflow.tasks.foresight import RowsUnknown
+from meshflow.tasks.function_task import MappedTask
+from meshflow.tasks.mapping import ROW_COUNT_KEY, Split, with_own_streams
+
+
+class BatchedTask(MappedTask):
+    """Calls a function once for each slice. The `row` of an instance has its part of each list."""
+
+    def __init__(self, batch_size: int, *arguments: Any, **options: Any) -> None:
+        """The other arguments are those of `MappedTask`."""
+        super().__init__(*arguments, **options)
+        self._batch_size = batch_size
+
+    @property
+    def slice_size(self) -> int:
+        """Its `batch_size`. This is in its fingerprint, because it may change the results."""
+        return self._batch_size
+
+    def _count_rows(self) -> int:
+        known = (len(each) for each in self._lists if not isinstance(each, ValueOf))
+        return len(range(0, next(known, 0), self._batch_size))
+
+    def rows(self, data: MultiTaskData, counts: Mapping[str, int]) -> list[tuple[Any, ...]]:
+        """The arguments of each slice. Raises as `_split`."""
+        return self._split(data, counts, {}).rows
+
+    def _split(self, data: MultiTaskData, counts: Mapping[str, int], numbers: Mapping[str, Sequence[int]]) -> Split:
+        if any(ROW_COUNT_KEY not in data(parent) for parent in counts):
+            raise RowsUnknown
+        later = {parent: range(data(parent)[ROW_COUNT_KEY]) for parent in counts}
+        lists = self._equal_lists(self._pop_parent_results(data) | later)
+        are_later = [isinstance(each, ValueOf) and each.task in later for each in self._lists]
+        with_streams = partial(with_own_streams, random_streams.UseCounter())
+        rows = []
+        spans = []
+        for place, parts in slices_of(lists, self._batch_size):
+            cells = (Element if is_later else part for is_later, part in zip(are_later, parts, strict=True))
+            rows.append(with_streams(tuple(cells)))
+            spans.append(place.span)
+        return Split(rows, {} if later else {"rows": spans}, row_count=len(lists[0]))
+
+    def run(
+        self,
+        data: MultiTaskData,
+        store: DataStoreDocument,
+        signal: TaskSignal,
+        context: TaskContext,
+        **kwargs: object,
+    ) -> Action:
+        """Call the function with the slice.
+
+        Raises:
+            UsageError: it has not returned one result for each row.
+        """
+        mapped, _, number = self.name.removesuffix("]").rpartition("[")
+        place = Slice.at(int(number), self._batch_size, len(self._row[0]))  # The function may change its list.
+        action = super().run(data, store, signal, context)
+        returned = returned_by(action.data)
+        place.check(mapped, returned)
+        action.data[RETURNED] = SliceResult(returned)
+        return action
+
+    def _run_with_callbacks(self, *arguments: Any) -> tuple[Action, StopTask | AbortWorkflow | None]:
+        """The rows of a stopped or skipped slice would have no results, and all later rows would move up."""
+        action, raised = super()._run_with_callbacks(*arguments)
+        if isinstance(raised, StopTask) or action.limit is not None:
+            raise UsageError(
+                f"slice {self.name} cannot raise StopTask or select successors, because it has many rows; "
+                "return None for the rows without a result"
+            ) from raised
+        return action, raised
