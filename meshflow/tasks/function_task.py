@@ -42,6 +42,7 @@ from meshflow.tasks.signatures import (
     signature_of,
     takes,
 )
+from meshflow.tasks.slicing import Slicing
 from meshflow.tasks.table_handle import TableHandle, as_table
 from meshflow.tasks.wired_task import WiredTask
 
@@ -170,12 +171,13 @@ class MappedTask(Mappable, DecoratedTask):
         return positional_names(self._function)[is_method:]
 
 
-def _map_class(batch_size: int | None) -> Callable[..., MappedTask]:
-    if batch_size is None:
-        return MappedTask
-    from meshflow.tasks.batched_task import BatchedTask  # Few workflows need it.
+class BatchedTask(Slicing, MappedTask):
+    """Calls a function once for each slice of its lists."""
 
-    return functools.partial(BatchedTask, batch_size)
+    def __init__(self, batch_size: int, *arguments: Any, **options: Any) -> None:
+        """The other arguments are those of `MappedTask`."""
+        super().__init__(*arguments, **options)
+        self._batch_size = batch_size
 
 
 def _name_of(function: Callable[..., object]) -> str:
@@ -333,20 +335,21 @@ class TaskFunction(Generic[T]):
         if self._step is not None:
             return self._current_step().map(*lists, **keywords)
         name, after = wiring.unique_name(self.name), self._pop_after(keywords)
-        size = self._slice_size()
+        size = self._batch_size()
         columns, splits = wire_lists(wiring, name, self.name, lists, size)
         check_pairing(wiring, self.name, columns, size)
         function, bound, shared = self._wire_call(wiring, name, tuple(map(Cell, range(len(lists)))), keywords)
         parents = splits | shared
         only_split = [parent for parent in splits if parent not in shared]
         ordered, options = tuple(wiring.ordered(parents)), self._task_options(wiring)
-        task = _map_class(size)(name, function, columns, bound.args, bound.kwargs, ordered, only_split, **options)
+        create: Callable[..., MappedTask] = functools.partial(BatchedTask, size) if size else MappedTask
+        task = create(name, function, columns, bound.args, bound.kwargs, ordered, only_split, **options)
         task._share_limit(_name_of(self.function))
         if options.get("timeout") is not None and "timeout" not in self._options:
             task._has_default_timeout = True
         return as_table(wiring.order(wiring.add(task, parents), after))
 
-    def _slice_size(self) -> int | None:
+    def _batch_size(self) -> int | None:
         size = self._options.get("batch_size")
         return None if size is None else OPTIONS["batch_size"].reader(size)
 

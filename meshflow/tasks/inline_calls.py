@@ -149,7 +149,7 @@ def _resolved(value: Any) -> Any:
 
 
 def _run_map(task: TaskFunction[Any], lists: Sequence[Any], keywords: dict[str, Any]) -> list[Any]:
-    size = task._slice_size()
+    size = task._batch_size()
     if size is None:
         return [_run_task(task, row, {**keywords}) for row in zip(*lists, strict=True)]
     lists = [as_list(each, f"argument {index} of {task.name}.map()", size) for index, each in enumerate(lists, 1)]

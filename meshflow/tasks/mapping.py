@@ -79,7 +79,7 @@ class Mappable(WiredTask):
         return tuple(parent for parent in self._splits or () if parent not in inside)
 
     @property
-    def slice_size(self) -> int | None:
+    def _slice_size(self) -> int | None:
         """The number of rows that each instance gets as a slice; None: it gets the elements of one row."""
         return None
 
@@ -118,7 +118,7 @@ class Mappable(WiredTask):
         """The lists, with these results of the parents. Raises as `rows`."""
         filled = [map_leaves(each, lambda leaf: self._substitute(leaf, values)) for each in self._lists]
         lists = [
-            as_list(each, f"argument {index} of {self.name}.map()", self.slice_size)
+            as_list(each, f"argument {index} of {self.name}.map()", self._slice_size)
             for index, each in enumerate(filled, 1)
         ]
         check_lengths(self.name, lists)
@@ -262,7 +262,7 @@ def check_lengths(task: str, lists: Iterable[Sequence[Any]]) -> None:
 
 def slice_size_of(task: object) -> int | None:
     """The `batch_size` of a map; None for all other tasks."""
-    return task.slice_size if isinstance(task, Mappable) else None
+    return task._slice_size if isinstance(task, Mappable) else None
 
 
 def columns_of(parameters: Sequence[str], rows: Sequence[tuple[Any, ...]]) -> dict[str, list[Any]]:

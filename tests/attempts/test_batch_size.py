@@ -222,14 +222,16 @@ def test_lists_with_different_gaps_are_not_paired(pair):
         workflow(lambda: pair.map(double.map(tolerant.map(ROWS, bad=0)), tolerant.map(ROWS, bad=2)))()
 
 
-def stop(batch):
+def stop(*arguments):
     raise StopTask("no")
 
 
-@pytest.mark.parametrize("function", [stop, lambda batch: Action.of(batch, limit=[])])
-def test_a_slice_cannot_drop_out(run_of, function):
-    with pytest.raises(RunFailed, match="cannot raise StopTask or select successors"):
-        run_of(lambda: double.map(task(batch_size=2)(function).map(ROWS))).result()
+@pytest.mark.parametrize(
+    "leaving", [task(stop), double.options(callback_finally=stop), task(lambda batch: Action.of(batch, limit=[]))]
+)
+def test_a_slice_cannot_drop_out(run_of, leaving):
+    with pytest.raises(RunFailed, match="return None for each row without a result"):
+        run_of(lambda: double.map(leaving.options(batch_size=2).map(ROWS))).result()
 
 
 # --- the cache and retries ---

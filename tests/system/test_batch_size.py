@@ -17,6 +17,7 @@ from meshflow import AsyncClient, Client, Executor, task, workflow
 from meshflow.errors import UsageError
 from meshflow.models import TaskContext
 from tests.system.real_mesh import RealMesh, eventually
+from tests.system.releases import RELEASES, source_of, using
 
 pytestmark = pytest.mark.system
 
@@ -172,3 +173,35 @@ def test_an_async_client_has_a_future_for_each_row(client: Client) -> None:
             assert [each.cancelled() for each in rows] == [True, True, False]
 
     asyncio.run(main())
+
+
+FLOW = """
+from meshflow import task, workflow
+
+@task(batch_size=2)
+def sizes(batch):
+    return [len(batch)] * len(batch)
+
+@task
+def check(values):
+    assert values == [2, 2, 2, 2, 1], values
+
+@workflow
+def flow(mapper: str = "task", reader: str = "task"):
+    check.options(queue=reader)(sizes.options(queue=mapper).map(range(5)))
+"""
+
+
+def test_nodes_without_the_option_do_not_take_slices_for_rows(mesh: RealMesh, tmp_path: Path) -> None:
+    with using(mesh, source_of(RELEASES["0.4.0"], tmp_path)):
+        mesh.start("old", ("workflow", "dag", "task", "old"), 8)
+        mesh.await_ready("old")
+    mesh.start("new", ("task",), 1)
+    mesh.await_nodes(2)
+    mesh.write("flow.py", FLOW)
+    done = mesh.cli("submit", "--wait", "flow.py")
+    assert done.returncode == 0, done.stdout + done.stderr
+    for argument, missing in (("mapper=old", "BatchedTask"), ("reader=old", "meshflow.models.slices")):
+        done = mesh.cli("submit", "--wait", "flow.py", argument)
+        assert done.returncode == 3
+        assert missing in done.stdout + done.stderr

@@ -2,7 +2,7 @@
 
 Invariants:
 1. An instance that completes has one result for each row of its slice.
-2. A map only follows one with the same `slice_size` (`call_arguments.py`). Its function gets the same arguments whether
+2. A map only follows one with the same `batch_size` (`call_arguments.py`). Its function gets the same arguments whether
    it follows or not.
 """
 
@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any
 
-from meshflow.errors import AbortWorkflow, StopTask, UsageError
+from meshflow.errors import StopTask, UsageError
 from meshflow.models.action import Action
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.signal import TaskSignal
@@ -21,21 +21,17 @@ from meshflow.models.wiring import ValueOf
 from meshflow.packing.rows import Element
 from meshflow.pickling import random_streams
 from meshflow.tasks.foresight import RowsUnknown
-from meshflow.tasks.function_task import MappedTask
-from meshflow.tasks.mapping import ROW_COUNT_KEY, Split, with_own_streams
+from meshflow.tasks.mapping import ROW_COUNT_KEY, Mappable, Split, with_own_streams
 
 
-class BatchedTask(MappedTask):
-    """Calls a function once for each slice. The `row` of an instance has its part of each list."""
+class Slicing(Mappable):
+    """The first base class of such a map. The `row` of an instance has its part of each list."""
 
-    def __init__(self, batch_size: int, *arguments: Any, **options: Any) -> None:
-        """The other arguments are those of `MappedTask`."""
-        super().__init__(*arguments, **options)
-        self._batch_size = batch_size
+    _batch_size: int
+    """It is in the fingerprint, because it may change the results."""
 
     @property
-    def slice_size(self) -> int:
-        """Its `batch_size`. This is in its fingerprint, because it may change the results."""
+    def _slice_size(self) -> int:
         return self._batch_size
 
     def _count_rows(self) -> int:
@@ -72,22 +68,29 @@ class BatchedTask(MappedTask):
         """Call the function with the slice.
 
         Raises:
-            UsageError: it has not returned one result for each row.
+            UsageError: it has not returned one result for each row, or has selected successors.
         """
         mapped, _, number = self.name.removesuffix("]").rpartition("[")
         place = Slice.at(int(number), self._batch_size, len(self._row[0]))  # The function may change its list.
         action = super().run(data, store, signal, context)
+        assert action is not None
+        if action.limit is not None:
+            raise self._refusal("select successors")
         returned = returned_by(action.data)
         place.check(mapped, returned)
         action.data[RETURNED] = SliceResult(returned)
         return action
 
-    def _run_with_callbacks(self, *arguments: Any) -> tuple[Action, StopTask | AbortWorkflow | None]:
-        """The rows of a stopped or skipped slice would have no results, and all later rows would move up."""
-        action, raised = super()._run_with_callbacks(*arguments)
-        if isinstance(raised, StopTask) or action.limit is not None:
-            raise UsageError(
-                f"slice {self.name} cannot raise StopTask or select successors, because it has many rows; "
-                "return None for the rows without a result"
-            ) from raised
-        return action, raised
+    def _attempt(self, arguments: Any) -> tuple[Action | None, BaseException | None]:
+        action, raised = super()._attempt(arguments)
+        return action, self._without_stop(raised)
+
+    def _finish(self, raised: BaseException | None, *arguments: Any) -> BaseException | None:
+        return self._without_stop(super()._finish(raised, *arguments))
+
+    def _without_stop(self, raised: BaseException | None) -> BaseException | None:
+        return self._refusal("raise StopTask") if isinstance(raised, StopTask) else raised
+
+    def _refusal(self, what: str) -> UsageError:
+        """A stopped or skipped slice would have no results, and all later rows would move up."""
+        return UsageError(f"slice {self.name} cannot {what}; return None for each row without a result")
