@@ -17,6 +17,11 @@ from meshflow.protocol.graph import instance_name
 _HINT = "with batch_size, return a list, an array or a DataFrame with one result for each row"
 
 
+class BatchSize(int):
+    """The option of a `@task` function. If it were a plain number, a caller on a node of an earlier version would load
+    the function, and map it without slices."""
+
+
 class SliceResult(NamedTuple):
     """What the instance for a slice keeps under `RETURNED`. It tells all readers of the map to join the values.
 

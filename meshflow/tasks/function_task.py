@@ -23,6 +23,7 @@ from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.job_options import TaskVariables
 from meshflow.models.option_table import OPTIONS, For, named_options, names_for, read_options
 from meshflow.models.signal import TaskSignal
+from meshflow.models.slices import BatchSize
 from meshflow.models.task import BaseTask
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import RETURNED, MultiTaskData
@@ -228,7 +229,9 @@ class TaskFunction(Generic[T]):
         if isinstance(function, FunctionType):
             calling.task_codes.add(function.__code__)
         self._options = named
-        read_options(f"task {self.name!r}", {each: named.get(each) for each in ("env", "trace", "batch_size")})
+        own = read_options(f"task {self.name!r}", {each: named.get(each) for each in ("env", "trace", "batch_size")})
+        if own["batch_size"]:
+            named["batch_size"] = BatchSize(own["batch_size"])
         if options.get("inputs") or options.get("outputs") or options.get("log"):
             from meshflow.tasks.function_step import FunctionStep  # Few workflows need it.
 
@@ -351,7 +354,7 @@ class TaskFunction(Generic[T]):
 
     def _batch_size(self) -> int | None:
         size = self._options.get("batch_size")
-        return None if size is None else OPTIONS["batch_size"].reader(size)
+        return None if size is None else int(size)
 
     def _examples(self, wiring: Wiring) -> list[BaseTask]:
         """See `callees.py`."""

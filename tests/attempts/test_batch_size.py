@@ -281,6 +281,29 @@ def test_a_retry_repeats_the_changed_slices(client, mesh, project, size, rows, e
     assert executed(mesh) == repeated
 
 
+def test_a_retry_repeats_only_the_failed_slice(client, mesh, project):
+    script = project / "flow.py"
+    gate = project / "open"
+    text = SCRIPT.format(size=2, rows=ROWS)
+    script.write_text(
+        text.replace("    return tuple", f"    2 in batch and open({str(gate)!r}).close()\n    return tuple")
+    )
+    run = mesh.finish(client.submit(script, keep_going=True))
+    gate.touch()
+    assert mesh.finish(run.retry()).result() == [-200, -201, -202, -203, -104]
+    assert executed(mesh) == ["first[1]", "second[1]"]
+
+
+def test_a_cached_caller_notices_the_size_of_its_map(run_of):
+    def sizes(size):
+        callee = seen.options(batch_size=size)
+        caller = task(cache=True)(lambda: callee.map(ROWS).result())
+        return [count for _, count in run_of(lambda: caller()).result()]
+
+    assert sizes(2) == [2, 2, 2, 2, 1]
+    assert sizes(3) == [3, 3, 3, 2, 2]
+
+
 # --- the option ---
 
 

@@ -186,8 +186,13 @@ def sizes(batch):
 def check(values):
     assert values == [2, 2, 2, 2, 1], values
 
+@task
+def call():
+    return sizes.map(range(5))
+
 @workflow
-def flow(mapper: str = "task", reader: str = "task"):
+def flow(mapper: str = "task", reader: str = "task", caller: str = "task"):
+    check(call.options(queue=caller)())
     check.options(queue=reader)(sizes.options(queue=mapper).map(range(5)))
 """
 
@@ -201,7 +206,7 @@ def test_nodes_without_the_option_do_not_take_slices_for_rows(mesh: RealMesh, tm
     mesh.write("flow.py", FLOW)
     done = mesh.cli("submit", "--wait", "flow.py")
     assert done.returncode == 0, done.stdout + done.stderr
-    for argument, missing in (("mapper=old", "BatchedTask"), ("reader=old", "meshflow.models.slices")):
-        done = mesh.cli("submit", "--wait", "flow.py", argument)
+    for role, missing in {"mapper": "BatchedTask", "reader": "models.slices", "caller": "models.slices"}.items():
+        done = mesh.cli("submit", "--wait", "flow.py", f"{role}=old")
         assert done.returncode == 3
         assert missing in done.stdout + done.stderr

@@ -73,11 +73,14 @@ class _Ending:
     """The callback of a slice, which ends its rows. A future keeps its callbacks, so this one then releases all."""
 
     def __init__(self, whole: CallFuture[Any], rows: Sequence[RowFuture], divide: Callable[[Any], list[Any]]) -> None:
-        self._pending = [(whole, rows)]
+        self._whole = whole
+        self._rows = rows
         self._divide = divide
 
     def __call__(self) -> None:
-        whole, rows = self._pending.pop()
+        whole = self._whole
+        rows = self._rows
+        del self._whole, self._rows
         for row in rows:
             row._whole = None
             row.is_cached = whole.is_cached
