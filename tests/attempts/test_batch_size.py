@@ -325,6 +325,14 @@ def test_the_option_is_refused_where_nothing_would_slice(client):
         client.map_durable(double, ROWS)
 
 
+def test_the_joblib_backend_refuses_the_option():
+    joblib = pytest.importorskip("joblib")
+    import meshflow.joblib_backend  # noqa: F401
+
+    with pytest.raises(TypeError, match=r"write Parallel\(batch_size="):
+        joblib.parallel_config(backend="meshflow", batch_size=2)
+
+
 def test_a_keyword_of_map_durable_goes_to_the_function(client, mesh):
     run = client.map_durable(lambda value, batch_size: (value, batch_size), [1], batch_size=7)
     assert mesh.finish(run).results() == [(1, 7)]
