@@ -20,8 +20,9 @@ class ObservedFunction:
         observer.listen()
         observer.begin()
         try:
+            observer.record_function(self, self._function)
+            observer.clear_unobserved_caches()
             observer.record_values((arguments, keywords))
-            observer.record_code(self, (self._function,), is_loaded=True)
             result = completed(self._function(*arguments, **keywords), is_call=True)
             observer.record_versions((self._function, arguments, keywords))
         finally:

@@ -5,19 +5,16 @@ It may have computed any path. So it is treated like a script, whose texts and s
 
 import os
 import re
-import sys
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
-from types import ModuleType
 from typing import NamedTuple
 
 from meshflow.dependencies import commands, configured_paths, file_events, possible_inputs, states
-from meshflow.dependencies.literals import identifiers_in, integers_in, packages_in, paths_in, texts_in
+from meshflow.dependencies.literals import identifiers_in, integers_in, packages_in, paths_in, texts_in, with_imported
 from meshflow.dependencies.named_files import CONFIGURATIONS, NamedFiles, is_file
 from meshflow.dependencies.path_words import words_of
 from meshflow.dependencies.paths import absolute_path, dependency_name
 from meshflow.dependencies.recording import Recording, ScriptUse
-from meshflow.interpreter import user_code
 from meshflow.protocol.dependencies import INCIDENTAL, POSSIBLE_OUTPUT, Kind
 from meshflow.system import lookup_watch
 
@@ -62,7 +59,7 @@ class ReadingCode(NamedTuple):
 
 def reading_code(functions: Sequence[object], imported: Iterable[str], loaded: frozenset[str]) -> ReadingCode | None:
     """None: neither do these functions refer to one of the `loaded` readers, nor have they `imported` one."""
-    functions = _with_imported(functions)
+    functions = with_imported(functions)
     readers = loaded.intersection([*imported, *packages_in(functions)])
     return ReadingCode(functions, readers) if readers else None
 
@@ -112,19 +109,6 @@ def _use_of(functions: Sequence[object], values: Sequence[object], *, may_use_an
         values=tuple([text for text in texts if _may_be_part(text, home)]),
         is_function=True,
     )
-
-
-def _with_imported(functions: Sequence[object]) -> list[object]:
-    """With what they use of the user's modules that they import themselves."""
-    found = {id(each): each for each in functions}
-    count = 0
-    while count != len(found):
-        count = len(found)
-        names = identifiers_in(found.values())
-        modules = [each for each in map(sys.modules.get, names) if type(each) is ModuleType and user_code.is_own(each)]
-        members = (table[name] for table in map(vars, modules) for name in names if name in table)
-        found |= {id(each): each for each in members}
-    return [*found.values()]
 
 
 def _first(texts: Sequence[str], count: int) -> list[str]:

@@ -41,6 +41,7 @@ _GLOB_CALLERS = frozenset(("_select_from", "select_from"))
 _WRITE_FLAGS = os.O_WRONLY | os.O_RDWR
 MAX_PATH = 4096
 _NOWHERE = "/proc/nowhere"
+_MODEL_CACHE = "/models--"
 
 
 def on_open(recording: Recording, frame: FrameType | None, path: object, mode: object, flags: int) -> None:
@@ -440,6 +441,10 @@ def _absolute(recording: Recording, path: object) -> str:
     text = os.fsdecode(path)
     absolute = absolute_path(text)
     if not dependency_name(absolute):
+        if _MODEL_CACHE in absolute:
+            from meshflow.dependencies.named_models import versions_at  # Few tasks need it.
+
+            recording.events += versions_at(absolute)
         return ""
     if not text.startswith("/"):  # Each import of matplotlib looks for its file.
         is_incidental = text == "matplotlibrc" and states.status_of(absolute) is None

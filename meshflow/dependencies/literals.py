@@ -1,12 +1,13 @@
 """Finds the texts among the arguments and constants of a task that may be paths. Compiled code may open them unseen.
 Also finds the packages among them."""
 
+import functools
 import re
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, islice
 from pathlib import PurePath
-from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType, SimpleNamespace
+from types import BuiltinFunctionType, CodeType, FunctionType, MethodType, ModuleType, SimpleNamespace
 from typing import Any
 
 from meshflow.interpreter import user_code
@@ -18,6 +19,16 @@ _PATH_LIKE = re.compile(r"[^\n\0]{0,1000}(?:/[^\n\0/]{1,255}|\w\.[A-Za-z]\w{0,7}
 _SETTINGS_PACKAGES = ("argparse", "configparser", "omegaconf")
 _NUMBERS = (int, float, complex, bool)
 _PLAIN = (*_NUMBERS, str)
+_WRAPPED: dict[type, tuple[str, ...]] = {
+    functools._lru_cache_wrapper: ("__wrapped__",),
+    functools.cached_property: ("func",),
+    functools.partial: ("func", "args", "keywords"),
+    MethodType: ("__func__", "__self__"),
+    classmethod: ("__func__",),
+    staticmethod: ("__func__",),
+    property: ("fget",),
+}
+"""The attributes that lead from a wrapper to its function."""
 
 
 def paths_in(values: Iterable[object], *, has_code: bool = False) -> list[str]:
@@ -57,6 +68,30 @@ def packages_in(values: Iterable[object]) -> list[str]:
     return sorted(top for top in tops if is_installed(file_of(sys.modules.get(top)) or ""))
 
 
+def script_globals(function: object) -> list[dict[str, object]]:
+    """The globals of the functions within this one that were sent by value, and so belong to no module."""
+    functions = (each for each in _reachable([function], True) if type(each) is FunctionType)
+    tables = {id(each.__globals__): each.__globals__ for each in functions}.values()
+    return [each for each in tables if not _is_of_module(each)]
+
+
+def _is_of_module(table: dict[str, object]) -> bool:
+    return getattr(sys.modules.get(str(table.get("__name__"))), "__dict__", None) is table
+
+
+def with_imported(functions: Sequence[object]) -> list[object]:
+    """With what they use of the user's modules that they import themselves."""
+    found = {id(each): each for each in functions}
+    count = 0
+    while count != len(found):
+        count = len(found)
+        names = identifiers_in(found.values())
+        modules = [each for each in map(sys.modules.get, names) if type(each) is ModuleType and user_code.is_own(each)]
+        members = (table[name] for table in map(vars, modules) for name in names if name in table)
+        found |= {id(each): each for each in members}
+    return [*found.values()]
+
+
 def _reachable(values: Iterable[object], has_code: bool) -> list[Any]:
     seen: dict[int, object] = {}
     worklist = list(values)
@@ -84,10 +119,12 @@ def _children(value: Any, has_code: bool) -> Iterable[object]:
     if kind is CodeType:
         return value.co_consts  # type: ignore[no-any-return]
     if issubclass(kind, type):
-        return list(vars(value).values()) if has_code and _is_user_class(value) else ()
-    if has_code and kind.__name__ == "_lru_cache_wrapper":
-        return (value.__wrapped__,)
-    return (getattr(value, "__dict__", None),) if kind is not ModuleType and _is_user_class(kind) else ()
+        return [*vars(value).values(), *value.__bases__] if has_code and _is_user_class(value) else ()
+    if has_code and kind in _WRAPPED:
+        return [getattr(value, name) for name in _WRAPPED[kind]]
+    if kind is ModuleType or not _is_user_class(kind):
+        return ()
+    return (getattr(value, "__dict__", None), kind if has_code else None)
 
 
 def _table_strings(table: Any) -> list[object]:

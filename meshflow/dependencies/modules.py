@@ -1,23 +1,31 @@
 """What the modules of the user in a task process depend on.
 
 A module is imported once, and it may keep what it has read. So each task that uses a module inherits the dependencies
-of its import, and of all that it has kept since.
+of its import, and of all that it has kept since. Cached functions of a script, and the functions of calls with their
+globals, keep values in the same way, and count as modules here.
+
+Invariant: an inherited file has the state of the time when it was loaded. So a result of old weights is never taken for
+one of new weights. A process whose values are outdated is replaced before the next run (`has_outdated_values`).
 """
 
 import os
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
 from importlib.machinery import EXTENSION_SUFFIXES
 from types import CodeType
+from typing import NamedTuple
 
 from meshflow.dependencies import states
 from meshflow.dependencies.check import ON_DISK, first_change, own_view
+from meshflow.dependencies.literals import script_globals
 from meshflow.dependencies.paths import CodeVersion, dependency_name, module_at
-from meshflow.dependencies.recording import MISSING, REFERENCED
-from meshflow.dependencies.retained_state import RetainedState, code_location
+from meshflow.dependencies.recording import REFERENCED
+from meshflow.dependencies.retained_state import RetainedState, code_location, texts_of_cache
+from meshflow.dependencies.versions import Versions
 from meshflow.interpreter.loaded_modules import file_of, spec_of
 from meshflow.pickling import reducers
-from meshflow.protocol.dependencies import ABSENT, POSSIBLE, Dependency, Kind
+from meshflow.protocol.dependencies import MODEL, POSSIBLE, Dependency, Kind
 from meshflow.sources import importer
 
 REFERENCE = "reference"
@@ -39,10 +47,27 @@ _INHERITED = (
     Kind.INPUT,
     Kind.GET,
 )
+_FUNCTION = object()
+"""The key for the state of the function whose call is running."""
 _EXTENSIONS = tuple(EXTENSION_SUFFIXES)
 
 Stacks = Mapping[Dependency, Sequence[CodeType]]
 """The functions that were running when a dependency was first noted."""
+
+
+class EndedTask(NamedTuple):
+    """What a task has used, of which modules may have kept something."""
+
+    run: str
+    stacks: Stacks
+    inputs: Sequence[Dependency]
+    """The declared ones of a step."""
+    loops: Sequence[CodeType]
+    """The functions that were running when call sites began to defer paths."""
+    deferred: Callable[[], list[Dependency]]
+    """Gives the events for these paths."""
+    loaded_states: Callable[[Iterable[Dependency]], Iterable[Dependency]]
+    """As that of `Recording`."""
 
 
 class ModuleTracker:
@@ -53,8 +78,10 @@ class ModuleTracker:
         """The name in records for the file of each module of the user."""
         self._imports: dict[str, dict[Dependency, None]] = {}
         self._retained: dict[str, dict[Dependency, None]] = {}
-        self._cached: dict[Dependency, None] = {}
-        """What cached functions have kept."""
+        self._sources: dict[Dependency, bool] = {}
+        """What values were loaded from, each with whether a cached function has loaded one."""
+        self._inputs: dict[tuple[str, str], tuple[str, str]] = {}
+        """The same for the inputs of steps: `{(volume, key): (checksum, run)}`."""
         self._retained_states: dict[object, tuple[str, RetainedState]] = {}
         self._before_deferral: dict[object, RetainedState] = {}
         """The states when the running task has deferred its first path."""
@@ -67,7 +94,7 @@ class ModuleTracker:
     @property
     def may_retain(self) -> bool:
         """Whether there is anything that could keep what a task reads."""
-        return bool(self._imports or reducers.long_lived_functions())
+        return bool(self._imports or self._retained_states or reducers.long_lived_functions())
 
     @property
     def is_full(self) -> bool:
@@ -92,22 +119,64 @@ class ModuleTracker:
         if not (is_new or is_running or name in self._imports):  # Nobody has seen what it has imported.
             events = [Dependency(Kind.MODULE, each) for each in self.names()]
         self._imports.setdefault(name, {}).update((each, None) for each in events if _is_inherited(each))
+        self._add_sources(filter(_is_inherited, events), is_cached=False)
         self.has_dependencies |= not all(map(is_import, events))
+
+    def is_known(self, name: str) -> bool:
+        """Whether an import of this module was recorded."""
+        return name in self._imports
 
     def names(self) -> list[str]:
         """All imported modules of the user."""
         return [name for name in list(sys.modules) if self.is_own(name)]
 
-    def clear_outdated_caches(self, code: CodeVersion) -> None:
-        """Let cached functions forget their results if a file has changed that they have read for an earlier run."""
-        for name, state in self._retained_states.values():
-            files = [each for each in self._retained.get(name, ()) if each.kind in ON_DISK and each.state != REFERENCED]
-            missing = [each for each in self._retained.get(name, ()) if each.detail == MISSING and each in self._cached]
-            files += [Dependency(Kind.EXISTS, each.name, ABSENT) for each in missing]
-            if state.caches and first_change([each for each in files if not is_import(each)], own_view(code)):
-                for each in state.caches:
-                    each.cache_clear()
-                self._retained[name] = {each: None for each in self._retained[name] if each not in self._cached}
+    def state_of_function(self, function: object) -> RetainedState:
+        """That of a function whose calls share its globals."""
+        return RetainedState(
+            [function, *script_globals(function)], lambda module: module == "__main__" or self.is_own(module)
+        )
+
+    def enter_function(self, name: str, state: RetainedState) -> None:
+        """Watch such a function too, until `leave_function`."""
+        self.leave_function()
+        self._retained_states[_FUNCTION] = name, state
+
+    def leave_function(self) -> None:
+        """Its call has ended."""
+        self._retained_states.pop(_FUNCTION, None)
+
+    def has_outdated_values(self, code: CodeVersion, *, only_cached: bool) -> bool:
+        """Whether anything has changed from which a value was loaded; `only_cached`: by a cached function."""
+        sources = [each for each, is_cached in self._sources.items() if is_cached or not only_cached]
+        files = [each for each in sources if each.kind in ON_DISK]
+        return bool(first_change(files, own_view(code)) or Versions().differences(sources))
+
+    def has_outdated_inputs(self, events: Iterable[Dependency], run: str) -> bool:
+        """Whether a value was loaded in another run from one of the inputs of this step, with another content."""
+        for each in events:
+            if each.kind is Kind.INPUT and (each.detail, each.name) in self._inputs:
+                state, loading_run = self._inputs[each.detail, each.name]
+                if state != each.state and loading_run != run:
+                    return True
+        return False
+
+    def clear_caches(self) -> None:
+        """Let all cached functions forget their results, in a process that cannot be replaced."""
+        for _, state in self._retained_states.values():
+            for each in state.caches:
+                each.cache_clear()
+            state.take_filled()
+        cached = {each for each, is_cached in self._sources.items() if is_cached}
+        self._sources = {each: False for each in self._sources if each not in cached}
+        for name, table in self._retained.items():
+            self._retained[name] = {each: None for each in table if each not in cached}
+
+    def clear_unobserved_caches(self) -> None:
+        """Let those cached functions forget their results that have run while nothing was observed."""
+        for _, state in self._retained_states.values():
+            for each in state.take_filled():
+                each.cache_clear()
+            state.take_filled()
 
     def watch(self) -> None:
         """Take the present state of all modules as the one before the running task has read anything."""
@@ -136,33 +205,34 @@ class ModuleTracker:
         keep any of these paths."""
         self._before_deferral = {key: state.current() for key, (_, state) in self._retained_states.items()}
 
-    def record_retained(
-        self, stacks: Stacks, loops: Sequence[CodeType], deferred: Callable[[], list[Dependency]]
-    ) -> None:
-        """A task has ended. Modules that may have kept something from it get its dependencies. `loops` are the
-        functions that were running when call sites began to defer paths, and `deferred` gives the events for these."""
+    def record_retained(self, task: EndedTask) -> None:
+        """Modules that may have kept something from a task get its dependencies."""
         is_retaining = False
         for key, (name, state) in self._retained_states.items():
             since_deferral = self._before_deferral.pop(key, state)
-            retained = [
-                each
-                for each, stack in stacks.items()
-                if state.cached_locations and state.cached_locations & {*map(code_location, stack)}
-            ]
-            if loops and (state.has_missed or state.cached_locations & {*map(code_location, loops)}):
-                retained += deferred()
-            self._cached |= dict.fromkeys(retained)
-            if state.has_changed:
-                file = file_of(sys.modules.get(name))
-                in_module = [each for each, stack in stacks.items() if any(code.co_filename == file for code in stack)]
-                retained += in_module or stacks
-                has_loop = any(code.co_filename == file for code in loops)
-                if loops and (has_loop or not in_module or since_deferral.has_changed):
-                    retained += deferred()
-            if new := [each for each in retained if _is_inherited(each) and each not in self._retained.get(name, ())]:
-                self._retained.setdefault(name, {}).update(dict.fromkeys(new))
-                is_retaining = self.has_dependencies = True
+            cached = _kept_by_caches(state, task)
+            changed = _kept_by_variables(name, state, since_deferral, task) if state.has_changed else []
+            if cached or changed:
+                is_retaining |= self._retain(name, cached, task, is_cached=True)
+                is_retaining |= self._retain(name, changed, task, is_cached=False)
         self._retaining_count += is_retaining
+
+    def _retain(self, name: str, events: list[Dependency], task: EndedTask, *, is_cached: bool) -> bool:
+        """Returns whether the module has got a new dependency."""
+        for each in events:
+            if each.kind is Kind.INPUT:
+                self._inputs.setdefault((each.detail, each.name), (each.state, task.run))
+        table = self._retained.setdefault(name, {})
+        new = [each for each in (*task.loaded_states(events), *events) if _is_inherited(each) and each not in table]
+        table |= dict.fromkeys(new)
+        self._add_sources(new, is_cached=is_cached)
+        self.has_dependencies |= bool(new)
+        return bool(new)
+
+    def _add_sources(self, events: Iterable[Dependency], *, is_cached: bool) -> None:
+        for each in events:
+            if each.state != REFERENCED and not is_import(each):
+                self._sources[each] = is_cached or self._sources.get(each, False)
 
     def inherited(self, events: Iterable[Dependency], code: CodeVersion) -> list[Dependency]:
         """The dependencies that follow from the modules among these events. An event with a `detail` only refers to
@@ -185,6 +255,46 @@ class ModuleTracker:
         return list(found)
 
 
+def _kept_by_caches(state: RetainedState, task: EndedTask) -> list[Dependency]:
+    kept = [
+        each
+        for each, stack in task.stacks.items()
+        if state.cached_locations and state.cached_locations & {*map(code_location, stack)}
+    ]
+    if task.loops and (state.has_missed or state.cached_locations & {*map(code_location, task.loops)}):
+        kept += task.deferred()
+    for function in state.take_filled():
+        kept += _named_files(task, partial(texts_of_cache, function))
+    return kept
+
+
+def _kept_by_variables(
+    name: str, state: RetainedState, since_deferral: RetainedState, task: EndedTask
+) -> list[Dependency]:
+    """What the module's own code has used or names; if nothing, all that the task has used."""
+    file = file_of(sys.modules.get(name))
+    in_module = [each for each, stack in task.stacks.items() if any(code.co_filename == file for code in stack)]
+    named = _named_files(task, state.texts)
+    kept = [*in_module, *named] if named else [*(in_module or task.stacks), *task.inputs]
+    has_loop = any(code.co_filename == file for code in task.loops)
+    if task.loops and (has_loop or not in_module or since_deferral.has_changed):
+        kept += task.deferred()
+    return kept
+
+
+def _named_files(task: EndedTask, texts: Callable[[], list[str]]) -> list[Dependency]:
+    """The files of a task whose names, or those of their folders, are in these texts. No stack shows who has read them:
+    compiled code is not observed, and neither are the inputs in a step's working folder."""
+    files = [*(each for each in task.stacks if each.kind is Kind.READ), *task.inputs]
+    names = {os.path.basename(text.rstrip("/")) for text in texts()} - {""} if files else set()
+    return [each for each in files if not names.isdisjoint(_names_of(each))]
+
+
+def _names_of(file: Dependency) -> list[str]:
+    *folders, name = file.name.split("/")
+    return [name, name.partition(".")[0], *(folders if file.kind is Kind.INPUT else ())]
+
+
 def snapshot_modules(code: CodeVersion) -> list[Dependency]:
     """All modules that another Python may import from the snapshot, except the script."""
     script = importer.active.origin.file if importer.active else ""
@@ -199,13 +309,17 @@ def cached_function_event(name: str) -> Dependency:
     return Dependency(Kind.MODULE, f"{name}()", "", REFERENCE)
 
 
+class OutdatedProcess(BaseException):
+    """Ends an attempt before its function is called, because the process has outdated values. A new one repeats it."""
+
+
 def is_import(event: Dependency) -> bool:
     """Whether the event has the name of a module, which `inherited` turns into dependencies."""
     return event.kind is Kind.MODULE and not event.state
 
 
 def _is_inherited(event: Dependency) -> bool:
-    return event.kind in _INHERITED
+    return event.kind in _INHERITED or (event.kind is Kind.PACKAGE and event.detail.startswith(MODEL))
 
 
 _states: dict[tuple[str, bytes], str] = {}

@@ -24,19 +24,21 @@ from contextlib import contextmanager, suppress
 from functools import partial, update_wrapper
 from itertools import filterfalse, islice
 from pathlib import PurePath
-from types import CodeType, FrameType, FunctionType
+from types import CodeType, FrameType, FunctionType, ModuleType
 from typing import TYPE_CHECKING, Any
 
 from meshflow.dependencies import file_events, frames, modules, shell_settings, shell_variables, states
 from meshflow.dependencies.compiled import CompiledPackages
 from meshflow.dependencies.deferred_paths import CallSite, PathsByFolder
 from meshflow.dependencies.environment import is_of_host, variable_dependency
-from meshflow.dependencies.literals import packages_in, paths_in
+from meshflow.dependencies.literals import packages_in, paths_in, with_imported
 from meshflow.dependencies.modules import REFERENCE, ModuleTracker
 from meshflow.dependencies.paths import CodeVersion, encode_record, simple_join, stream_dependency
-from meshflow.dependencies.recording import Recording
+from meshflow.dependencies.recording import REFERENCED, Recording
+from meshflow.dependencies.retained_state import RetainedState
 from meshflow.dependencies.tracing import Trace, variables_of, wrap_popen
 from meshflow.dependencies.versions import Versions
+from meshflow.ids import RunId, workflow_of
 from meshflow.interpreter import misfit
 from meshflow.interpreter.import_hooks import once_imported
 from meshflow.interpreter.loaded_modules import file_of
@@ -77,13 +79,17 @@ class _TaskCode(Struct, frozen=False):
 
     references: dict[Dependency, None]
     """The modules from which it comes."""
-    paths: list[str] | None = None
-    """Those among its constants; None before they are needed."""
+    paths: Sequence[str] = ()
+    """Those among its constants, also in the modules that it has imported."""
+    module_count: int = 0
+    """That of the process when `paths` were found."""
     packages: dict[str, str | None] = field(default_factory=dict)
     """The installed ones that it has imported, each with the last run for which this was recorded."""
+    state: RetainedState | None = None
+    """For calls: that of its globals."""
 
 
-_NO_CODE = _TaskCode({}, [])
+_NO_CODE = _TaskCode({})
 
 
 class Observer:
@@ -108,7 +114,7 @@ class Observer:
         self._values: Sequence[object] = ()
         """The code and the inputs of the running task."""
         self._is_staged = False
-        self._run = ""
+        self._run = RunId("")
         self.versions = Versions(of_imported=True)
         """Those of the current run."""
         self._packages: dict[str, None] = {}
@@ -196,12 +202,49 @@ class Observer:
         builtins.__import__ = self._wrap_import(builtins.__import__)
         _IMPORTLIB._gcd_import = self._wrap_import_module(_IMPORTLIB._gcd_import)
 
-    def enter_run(self, run: str) -> None:
-        """The next tasks belong to this run. A warm process serves several."""
-        if run != self._run:
-            self._run, self.versions = run, Versions(of_imported=True)
-            if self._modules is not None and self._modules.has_dependencies:
-                self._modules.clear_outdated_caches(CodeVersion.active())
+    def enter_run(self, run: RunId) -> bool:
+        """The next tasks belong to this dag run. A warm process serves several workflows. Returns False if they would
+        get outdated values. Within a workflow, variables keep their values, as in one Python process."""
+        if run == self._run:
+            return True
+        is_same_workflow = workflow_of(run) == workflow_of(self._run)
+        self._run = run
+        self.versions = Versions(of_imported=True)
+        return not self.has_outdated_values(only_cached=is_same_workflow)
+
+    def has_outdated_values(self, *, only_cached: bool) -> bool:
+        """As that of `ModuleTracker`."""
+        if self._modules is None or not self._modules.has_dependencies:
+            return False
+        return self._modules.has_outdated_values(CodeVersion.active(), only_cached=only_cached)
+
+    def clear_caches(self) -> None:
+        """As that of `ModuleTracker`."""
+        self._tracker().clear_caches()
+
+    def check_inputs(self) -> None:
+        """A step has got its inputs. In a task process, raises OutdatedProcess if a value was loaded from old ones."""
+        if importer.provider is not None and self._tracker().has_outdated_inputs(self._events, workflow_of(self._run)):
+            raise modules.OutdatedProcess
+        if self._recording is not None and self._tracker().may_retain:  # A read of an input is no event.
+            self._handle(lambda *_: self._watch_modules(), ())
+
+    @contextmanager
+    def for_later_calls(self, function: object = None) -> Iterator[None]:
+        """Observe calls of this function, or an unpickling, only for what later calls inherit."""
+        if self._recording is not None:
+            yield
+            return
+        self.listen()
+        self.begin()
+        try:
+            if function is not None:
+                self.record_function(self, function)
+                self.record_values(())
+            yield
+        finally:
+            self.end()
+            self._codes.pop(self, None)
 
     def begin(self) -> None:
         """Start the recording of a task."""
@@ -257,9 +300,9 @@ class Observer:
         """Within `only_added`: record everything again within this block."""
         return _Switch(self, self._recording or self._muted, None)
 
-    def record_code(self, key: object, functions: Sequence[object], *, is_loaded: bool = False) -> None:
+    def record_code(self, key: object, functions: Sequence[object]) -> None:
         """The task consists of these functions and classes, which were unpickled since `begin`, or earlier with the
-        same key. `is_loaded`: they were unpickled before."""
+        same key."""
         self._code = self._codes.get(key) or self._codes.setdefault(key, _TaskCode({}))
         self._functions = functions
         if self._recording is not None and (events := self._recording.events):
@@ -267,17 +310,38 @@ class Observer:
             events[:] = [each for each in events if each.detail != REFERENCE]
         while reducers.recently_loaded:
             self._code.references[modules.cached_function_event(reducers.recently_loaded.popitem()[0])] = None
-        if is_loaded:
-            self._code.references |= dict.fromkeys(map(modules.cached_function_event, reducers.long_lived_functions()))
-            for name in self._tracker().names():
-                self._tracker().record_import(name, (), is_new=False)
-                self._code.references[Dependency(Kind.MODULE, name, "", REFERENCE)] = None
+
+    def record_function(self, key: object, function: object) -> None:
+        """The call is one of this function, which was unpickled before."""
+        self.record_code(key, (function,))
+        code = self._code
+        tracker = self._tracker()
+        own = modules.cached_function_event(f"<{id(key)}>")
+        code.references[own] = None
+        code.references |= dict.fromkeys(map(modules.cached_function_event, reducers.long_lived_functions()))
+        for name in tracker.names():
+            tracker.record_import(name, (), is_new=False)
+            code.references[Dependency(Kind.MODULE, name, "", REFERENCE)] = None
+
+        def watch(*_: object) -> None:
+            code.state = code.state or tracker.state_of_function(function)
+            tracker.enter_function(own.name, code.state)
+            self._is_watching = True
+            tracker.watch()
+
+        self._handle(watch, ())
+
+    def clear_unobserved_caches(self) -> None:
+        """As that of `ModuleTracker`."""
+        self._tracker().clear_unobserved_caches()
 
     def record_values(self, values: Sequence[object], *, is_staged: bool = False, is_row: bool = False) -> None:
         """The task gets these values. `is_staged`: its relative paths lead into a new folder."""
         self._values, self._is_staged, self._path = values, is_staged, environment().get(b"PATH", b"")
         if self._recording is not None:
             self._recording.is_row = is_row
+            if self._tracker().may_retain:
+                self._handle(self._watch_for_compiled_code, ())
 
     def record_versions(self, kept: Sequence[object] = ()) -> None:
         """The task has run. Add the versions of its programs, and of those packages that no earlier task with this code
@@ -371,7 +435,7 @@ class Observer:
         references, self._recording, self._code = self._code.references, None, _NO_CODE
         self._functions = self._values = ()
         self._is_staged = False
-        if recording is None or not (recording.is_used or tracker.has_dependencies):
+        if recording is None or not (recording.is_used or tracker.has_dependencies or self._is_watching):
             return b""
         stacks, self._stacks, self._next_recording = self._stacks, {}, Recording()
         is_watching, self._is_watching = self._is_watching, False
@@ -379,12 +443,27 @@ class Observer:
             recording.events += self._fork_events()
             record = self._record(recording, [*references, *recording.events])
             if is_watching:
-                loops = [code for stack in recording.deferred.stacks.values() for code in stack]
-                tracker.record_retained(stacks, loops, partial(file_events.deferred_events, recording))
+                tracker.record_retained(self._ended_task(recording, stacks))
                 self.is_full = tracker.is_full
         except Exception as problem:  # The result of the task must not be lost.
             return encode_record([_failure(problem)])
+        finally:
+            tracker.leave_function()
         return record
+
+    def _ended_task(self, recording: Recording, stacks: modules.Stacks) -> modules.EndedTask:
+        def loaded_states(events: Iterable[Dependency]) -> Iterable[Dependency]:
+            may_have_read = recording.has_programs or self._compiled.are_loaded()
+            return recording.loaded_states(events, CodeVersion.active()) if may_have_read else ()
+
+        return modules.EndedTask(
+            run=workflow_of(self._run),
+            stacks=stacks,
+            inputs=[each for each in recording.events if each.kind is Kind.INPUT] if recording.is_in_step else (),
+            loops=[code for stack in recording.deferred.stacks.values() for code in stack],
+            deferred=partial(file_events.deferred_events, recording),
+            loaded_states=loaded_states,
+        )
 
     def flush(self) -> bytes:
         """A record of what the running task has done since this was last asked."""
@@ -412,8 +491,9 @@ class Observer:
         file_events.record_deferred(recording, paths, may_be_opened=may_be_opened)
 
     def _record_path_constants(self, recording: Recording, _: object) -> None:
-        if self._code.paths is None:
-            self._code.paths = paths_in(self._functions, has_code=True)
+        if self._code is not _NO_CODE and self._code.module_count != len(sys.modules):
+            self._code.module_count = len(sys.modules)
+            self._code.paths = paths_in(with_imported(self._functions), has_code=True)
         for path in (*self._code.paths, *paths_in(self._values)):
             if (path[:1] == "/" or not self._is_staged) and states.kind_of(states.status_of(path)) == dependencies.FILE:
                 file_events.record_path(recording, path)
@@ -732,21 +812,47 @@ class Observer:
             and (top in sys.stdlib_module_names or file_of(sys.modules[top]))
         ):
             self._on_installed_import(frame, statement, top)
+            if module_count != len(sys.modules) and tracker.may_retain and not frames.is_importing(frame):
+                self._watch_for_compiled_code()
             return
         caller = frames.importing_frame(frame)
         is_reference = frames.module_of(caller).startswith(_PICKLERS)
         wanted = [".".join([top, *inner[:length]]) for length in range(len(inner) + 1)]
         wanted += [f"{name}.{each}" for each in names or ()]
+        own = [*filter(tracker.is_own, wanted)]
+        if module_count != len(sys.modules) and own and self._compiled.are_loaded():
+            self._record_import_reads(recording, own, count)
         import_events = recording.events[count:]
-        for each in filter(tracker.is_own, wanted):
+        for each in own:
             is_script = type(sys.modules.get(each)) is importer.ScriptModule
             if not is_script or not (is_reference or names in ([], ())):  # `pickle` looks for a function.
                 tracker.record_import(each, import_events, is_new=is_script or module_count != len(sys.modules))
                 recording.events.append(Dependency(Kind.MODULE, each, "", REFERENCE if is_reference else ""))
         if name not in sys.modules and not is_reference and not frames.is_library(caller):
             self._record_module_paths(name)
-        if self._is_watching and module_count != len(sys.modules) and not frames.is_importing(frame):
-            tracker.watch_new()
+        if module_count != len(sys.modules) and not frames.is_importing(frame):
+            if self._is_watching:
+                tracker.watch_new()
+            elif own and not is_reference:
+                self._watch_for_compiled_code()
+
+    def _watch_for_compiled_code(self, *_: object) -> None:
+        """With it, a module may load a file without any event."""
+        if self._compiled.are_loaded():
+            self._watch_modules()
+
+    def _record_import_reads(self, recording: Recording, names: Sequence[str], count: int) -> None:
+        """These modules were imported after the first `count` events."""
+        from meshflow.dependencies.import_reads import files_of_import  # Few tasks need it.
+
+        code = CodeVersion.active()
+        built = [code.path_of(each.name) for each in recording.events[count:] if each.state == REFERENCED]
+        for module in map(sys.modules.get, filterfalse(self._tracker().is_known, names)):
+            if type(module) is ModuleType:
+                start = len(recording.events)
+                for path in files_of_import(module, built):
+                    file_events.record_path(recording, path)
+                recording.events += [*recording.loaded_states(recording.events[start:], code)]
 
     def _on_installed_import(self, frame: FrameType | None, statement: _Import, package: str) -> None:
         """Only the imports of the user's code, and those for unpickling, make a package's version a dependency."""

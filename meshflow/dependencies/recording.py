@@ -457,6 +457,15 @@ class Recording:
             return Dependency(Kind.READ, name, _UNSTABLE)
         return Dependency(Kind.READ, name, self.former_state(path))
 
+    def loaded_states(self, events: Iterable[Dependency], code: CodeVersion) -> Iterator[Dependency]:
+        """The states in which compiled code may have read the files that these events only refer to."""
+        for each in events:
+            used = self._reference_dependency(each.name, code) if each.state == REFERENCED else None
+            if used is not None and used.kind is Kind.READ:
+                yield used
+            elif each.detail == MISSING and states.status_of(code.path_of(each.name)) is None:
+                yield Dependency(Kind.EXISTS, each.name, ABSENT)
+
     def is_older(self, path: str) -> bool:
         """Whether there is something at this path that has not changed since the attempt has started."""
         found = states.status_of(path)

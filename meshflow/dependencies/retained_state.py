@@ -12,6 +12,8 @@ from collections.abc import Callable, Iterable, MutableMapping
 from types import CellType, CodeType, FunctionType, ModuleType, SimpleNamespace
 from typing import Any
 
+from meshflow.dependencies.literals import texts_in
+
 _MAX_LENGTH = 1000
 """Of longer containers, only the length is compared."""
 _MAX_CONTAINERS = 5000
@@ -20,7 +22,7 @@ _CONTAINERS = (dict, list, set)
 
 
 class RetainedState:
-    """The state of a module or a cached function."""
+    """The state of a module, a cached function, or the function of calls with its globals."""
 
     def __init__(self, owner: object, is_own: Callable[[str], bool]) -> None:
         """`is_own` tells whether the objects of the classes and functions of a module belong to the holder."""
@@ -33,6 +35,8 @@ class RetainedState:
         """These functions."""
         self._content: list[object] = []
         self._lengths: list[int] = []
+        self._miss_counts: dict[int, int] = {}
+        """Those of the caches at the last `take_filled`, by `id`."""
         self.reset()
 
     def reset(self) -> None:
@@ -69,6 +73,16 @@ class RetainedState:
         """Whether a cached function has been executed."""
         return any(each.cache_info().misses for each in self.caches)
 
+    def take_filled(self) -> list[Any]:
+        """The cached functions that have been executed since this was last asked."""
+        known = self._miss_counts
+        self._miss_counts = {id(each): each.cache_info().misses for each in self.caches}
+        return [each for each in self.caches if self._miss_counts[id(each)] not in (0, known.get(id(each)))]
+
+    def texts(self) -> list[str]:
+        """Those in the variables and the code of its owner."""
+        return texts_in([vars(self._owner) if isinstance(self._owner, ModuleType) else self._owner], has_code=True)
+
     def _children(self, value: Any) -> Iterable[object]:
         kind = type(value)  # `isinstance` would wake a lazy object.
         if issubclass(kind, dict):
@@ -89,6 +103,11 @@ class RetainedState:
         content = gc.get_referents(*self._short)
         is_same = len(content) == len(self._content) and all(map(operator.is_, content, self._content))
         return not is_same or list(map(len, self._long)) != self._lengths
+
+
+def texts_of_cache(function: Any) -> list[str]:
+    """Those in the code of a cached function, and in its remembered arguments and results."""
+    return texts_in([function, *gc.get_referents(function)], has_code=True)
 
 
 def code_location(code: CodeType) -> tuple[str, int]:

@@ -1,6 +1,6 @@
 """The versions of the packages and programs that a result was made with. If they differ from those that would run now,
-the result is kept, and its user is told. The same holds for `command_settings.py`, `possible_inputs.py` and
-`whole_folder.py`.
+the result is kept, and its user is told. The same holds for `command_settings.py`, `named_models.py`,
+`possible_inputs.py` and `whole_folder.py`.
 
 Nothing is imported or started to find a version, so it is the same before and after a task has run.
 """
@@ -17,7 +17,16 @@ from meshflow.dependencies import commands
 from meshflow.dependencies.paths import dependency_name
 from meshflow.hashes import blake2b
 from meshflow.interpreter.misfit import python_for_programs
-from meshflow.protocol.dependencies import DIGITS, POSSIBLE_INPUTS, PROGRAM, SETTING, WHOLE_FOLDER, Dependency, Kind
+from meshflow.protocol.dependencies import (
+    DIGITS,
+    MODEL,
+    POSSIBLE_INPUTS,
+    PROGRAM,
+    SETTING,
+    WHOLE_FOLDER,
+    Dependency,
+    Kind,
+)
 from meshflow.protocol.environment import COMMANDS_FOLDER
 from meshflow.sources.distributions import version_of
 
@@ -91,6 +100,10 @@ def _state(name: str, detail: str, node_path: str) -> str:
         from meshflow.dependencies import possible_inputs  # Only cached scripts need it.
 
         return possible_inputs.state_of(name, detail)
+    if detail.startswith(MODEL):
+        from meshflow.dependencies import named_models  # Few tasks need it.
+
+        return named_models.state_of(detail)
     if not detail.startswith(PROGRAM):
         prefix = glob.escape(os.path.dirname(os.path.dirname(shutil.which(detail, path=node_path) or "")))
         return version_of(name, glob.glob(f"{prefix}/lib/python*/*-packages") if detail else sys.path)

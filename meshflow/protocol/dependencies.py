@@ -41,6 +41,8 @@ WHOLE_FOLDER = "whole folder"
 """The `detail` of the folder where an untraced script has run, which counts as a version."""
 POSSIBLE_INPUTS = "files "
 """The `detail` of a folder whose files count as a version is this, and what selects them if not all count."""
+MODEL = "model "
+"""The `detail` of a model that was loaded by name is this, and the file that names its revision."""
 
 DIGITS = 24
 

@@ -117,6 +117,8 @@ class FunctionStep(Step):
             printing_to(log),
             plot_settings.applied_from(folder),
         ):
+            if folder is not None:
+                observer.check_inputs()
             try:
                 action = action_of(self.name, self._function(*bound.args, **bound.kwargs, **injected))
             finally:

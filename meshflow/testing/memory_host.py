@@ -95,7 +95,8 @@ class MemoryHost(RecordingHost, frozen=False, kw_only=True):
 
     def attempt(self, job: SingleJob) -> AttemptEnd:
         """Take the job through the pipeline. Raises what its task raises."""
-        observer.enter_run(job.attempt.run)
+        if not observer.enter_run(job.attempt.run):
+            observer.clear_caches()
         try:
             return pipeline.run(pipeline.load(job, self), self)
         finally:

@@ -116,9 +116,11 @@ class TasksCompleted(Struct):
 
 class NotStarted(Struct):
     """A task has not started: its code came with a job that the node took back while the process accepted this one, or
-    the node wants no more tasks of the pack started."""
+    the node wants no more tasks of the pack started, or the process has outdated values."""
 
     number: int
+    is_last: bool = False
+    """Whether the process accepts no further task."""
 
 
 class SignalRequest(Struct):

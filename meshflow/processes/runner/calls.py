@@ -23,6 +23,7 @@ from meshflow.pickling.buffers import from_remainder, pack, unpack
 from meshflow.processes.runner import limited
 from meshflow.processes.runner.folder_note import CallCheck
 from meshflow.processes.runner.node_link import TaskClient
+from meshflow.processes.runner.observed_callee import ObservedCallee
 from meshflow.processes.runner.reset import ProcessState
 from meshflow.protocol.directives import Start
 from meshflow.protocol.jobs import BatchJob
@@ -151,7 +152,7 @@ class Callees:
         if callee is None:
             assert code is not None, digest
             folder = folder_of(digest)
-            callee = self._callees[digest] = Callee(code, b"" if folder == self._folder else folder, data)
+            callee = self._callees[digest] = ObservedCallee(code, b"" if folder == self._folder else folder, data)
         if (
             may_move
             and self._state is not None

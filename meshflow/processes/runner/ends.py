@@ -3,7 +3,7 @@
 from meshflow.attempts.attempt import AttemptEnd
 from meshflow.processes.ipc.frames import TaskEnded
 from meshflow.processes.ipc.pack_results import MAX_VALUE_BYTES
-from meshflow.protocol.outcomes import PLAIN
+from meshflow.protocol.outcomes import PLAIN, Cause, Outcome
 from meshflow.protocol.records import State
 from meshflow.protocol.structs import Struct
 from meshflow.system.memory_file import MemoryFile
@@ -21,6 +21,10 @@ class TimedEnd(Struct):
     """Whether the process can take no further job."""
     has_signalled: bool = False
     """Whether the task has sent a request to its run."""
+
+
+OUTDATED = TimedEnd(AttemptEnd(State.QUEUED, Outcome(Cause.DECLINED), b"", None), 0.0, 0.0, is_last=True)
+"""The process remembers values from files that have changed, so a new one must run the job."""
 
 
 def plain_value(ended: AttemptEnd) -> bytes | None:

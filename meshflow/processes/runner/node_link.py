@@ -189,11 +189,11 @@ class NodeLink:
             self._send(ended)
         return ended.continues
 
-    def refuse(self, number: int) -> None:
-        """Tell the node that this task does not begin."""
+    def refuse(self, number: int, *, is_last: bool = False) -> None:
+        """Tell the node that this task does not begin. `is_last`: neither does any other in this process."""
         with self._lock:
             self._number = 0
-            self._send(NotStarted(number))
+            self._send(NotStarted(number, is_last))
 
     def wait_for_close(self) -> None:
         """Accept no more tasks. Returns when the node has closed the connection."""

@@ -19,7 +19,7 @@ from meshflow.pickling import buffers
 from meshflow.pickling.buffer_reuse import OriginalBuffers
 from meshflow.pickling.buffers import OutOfBandPickle
 from meshflow.pickling.pickler import Large
-from meshflow.processes.runner.ends import TimedEnd, end_frame
+from meshflow.processes.runner.ends import OUTDATED, TimedEnd, end_frame
 from meshflow.processes.runner.node_link import NodeLink
 from meshflow.protocol.directives import FORK_BYTES
 from meshflow.protocol.jobs import DagJob, Job
@@ -67,6 +67,9 @@ class ResultPassing:
     def report(self, number: int, end: TimedEnd, may_continue: Callable[[], bool] | None = None) -> bool:
         """Send the end of a task to the node. Returns whether its chain continues. `may_continue` has the last word
         on that, after the backup was made; None: no task follows."""
+        if end is OUTDATED:
+            self._link.refuse(number, is_last=True)
+            return False
         continues = may_continue is not None
         has_failed = end.ended.state is State.FAILED
         input_bytes = len(self.content)

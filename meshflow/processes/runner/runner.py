@@ -32,6 +32,7 @@ import meshflow.tasks.python_task  # noqa: F401
 from meshflow.attempts import pipeline
 from meshflow.attempts.attempt import AttemptEnd, TaskAttempt
 from meshflow.core import spans
+from meshflow.dependencies.modules import OutdatedProcess
 from meshflow.dependencies.observer import observer
 from meshflow.dependencies.shell_settings import note_time_zone
 from meshflow.ids import RunId, dag_run_name, workflow_of
@@ -48,7 +49,7 @@ from meshflow.processes.ipc.frames import RunTask, pack, unpack_job
 from meshflow.processes.runner import calls, exit, grant, task_folders, termination
 from meshflow.processes.runner.calls import Callees
 from meshflow.processes.runner.chains import Chain
-from meshflow.processes.runner.ends import TimedEnd, end_frame, plain_value
+from meshflow.processes.runner.ends import OUTDATED, TimedEnd, end_frame, plain_value
 from meshflow.processes.runner.failures import failure_outcome
 from meshflow.processes.runner.folder_note import NOTE_S, FolderCheck, in_folder
 from meshflow.processes.runner.import_log import ImportLog
@@ -91,6 +92,9 @@ if TYPE_CHECKING:
 _FILES_S = 200e-6
 """After a shorter task that has completed, the search for open files would be a notable part of its cost. The next
 longer one finds what it has left."""
+
+_PAUSE_S = 0.2
+"""Calls get new weights only after such a pause, so a file that keeps changing does not replace a busy process."""
 
 _COMPLETED = State.COMPLETED  # Finding a member of an enumeration takes as long as a call.
 
@@ -178,6 +182,7 @@ class TaskRunner:
         self._open_files = OpenFiles()
         self._import_log = ImportLog()
         self._meter = Meter()
+        self._calls_ended_at = 0.0
         self._workflow_id = RunId("")
         self._dag_name = ""
         """Those of the current job."""
@@ -255,9 +260,15 @@ class TaskRunner:
             grant.apply(job.needs)
         if isinstance(job, DagJob):
             observer.listen()
-            observer.enter_run(job.attempt.run)
+            is_outdated = not observer.enter_run(job.attempt.run)
             if not job.directives.is_probe:
                 note_time_zone(job.profile, job.attempt.run)
+        else:
+            has_paused = wall_clock() - self._calls_ended_at > _PAUSE_S
+            is_outdated = has_paused and observer.has_outdated_values(only_cached=True)
+        if is_outdated:
+            self._passing.report(number, OUTDATED)
+            return True
         match job:
             case TaskJob() | InstanceJob() if job.directives.is_unbuilt:
                 end = self._run_unbuilt(job, number, files)
@@ -326,7 +337,7 @@ class TaskRunner:
             ended = self._failure(exc, None)
         if self._state.folder != folder:
             self._state.move_to(folder)
-        ended_at = wall_clock()
+        ended_at = self._calls_ended_at = wall_clock()
         is_spent = self._call_folder is not None and self._call_folder.is_spent
         if is_spent:
             self._start.close()
@@ -365,6 +376,8 @@ class TaskRunner:
             if ended is None:
                 host = self._host(job, client, number, files, may_keep)
                 ended = self._attempt(pipeline.load(job, host, name), host)
+        except OutdatedProcess:
+            return OUTDATED
         except BaseException as exc:
             used = self._start.use_after(exc)
             if used and not isinstance(exc, Terminated) and os.getpid() == self._pid:

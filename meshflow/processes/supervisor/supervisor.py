@@ -545,6 +545,8 @@ class Supervisor:
                 self._task_ended(process, head, frame)
             case TasksCompleted():
                 self._tasks_completed(process, frame)
+            case NotStarted(number=number, is_last=True):
+                self._replace_outdated(process, number)
             case NotStarted(number=number):
                 self._not_started(process, number)
             case ImportReport(modules, is_tainted, stamps) if head is not None:
@@ -693,6 +695,16 @@ class Supervisor:
         else:
             self._allocator.recall(process, number)
             self._allocator.place()
+
+    def _replace_outdated(self, process: TaskProcess, number: int) -> None:
+        """Other processes get all its jobs."""
+        head = process.head
+        if head is None or process.kill_outcome or number != head.number:
+            return
+        self._pool.withdraw(process)
+        self._allocator.requeue(process.recall())
+        self._not_started(process, number)
+        self._pool.replace(process)
 
     def _release_if_done(self, process: TaskProcess, assignment: Assignment) -> None:
         """Some tasks of a pack have ended, possibly all remaining ones."""

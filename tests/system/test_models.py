@@ -1,0 +1,315 @@
+"""New weights give new predictions, however a program holds its model and applies it. Plain Python is the reference."""
+
+import json
+import os
+import subprocess
+import sys
+from itertools import product
+from pathlib import Path
+from textwrap import dedent
+
+import pytest
+
+from tests.skips import LONG
+from tests.system.real_mesh import PATIENCE_S, RealMesh
+
+pytestmark = pytest.mark.system
+
+ROWS = [1, 10, 100, 1000, 10_000, 100_000]
+SLOTS = 2
+
+READERS = {
+    "python": "def read(path):\n    count_load()\n    with open(path) as file:\n        return int(file.read())",
+    "compiled": (
+        "import netCDF4\n"
+        "def read(path):\n    count_load()\n    with netCDF4.Dataset(path) as file:\n        return int(file.gain)"
+    ),
+}
+PATHS = {"literal": "'models/weights.nc'", "global": "WEIGHTS", "joined": "os.path.join(FOLDER, 'weights.nc')"}
+
+HEAD = """
+import ctypes, functools, os
+FOLDER = {folder!r}
+{weights}
+def count_load():  # Nothing observes this, as nothing observes a compiled reader.
+    loads = ctypes.pythonapi.open({loads!r}, os.O_WRONLY | os.O_APPEND)
+    os.write(loads, b"%d " % os.getpid())
+    os.close(loads)
+{reader}
+"""
+
+HOLDERS = {
+    "cached": "@functools.cache\ndef gain():\n    return read(PATH)",
+    "global": "GAIN = read(PATH)\ndef gain():\n    return GAIN",
+    "lazy-global": (
+        "GAIN = None\ndef gain():\n    global GAIN\n    if GAIN is None:\n        GAIN = read(PATH)\n    return GAIN"
+    ),
+    "object": (
+        "class Model:\n    @functools.cached_property\n    def gain(self):\n        return read(PATH)\n"
+        "MODEL = Model()\ndef gain():\n    return MODEL.gain"
+    ),
+    "result": "def gain():\n    return read(PATH)",
+}
+PLACES = {
+    "script": "def score(row):\n    return gain() * row\ndef load():\n    return gain()",
+    "module": "import model\ndef score(row):\n    return model.gain() * row\ndef load():\n    return model.gain()",
+    "late-import": (
+        "def score(row):\n    import model\n    return model.gain() * row\n"
+        "def load():\n    import model\n    return model.gain()"
+    ),
+}
+
+PROGRAM = """
+import json, sys
+import meshflow
+from meshflow import task, workflow
+
+{code}
+
+def times(row, gain):
+    return row * gain
+
+ROWS, CACHE, IS_RESULT = {rows}, {cache}, {is_result}
+
+@workflow(cache=CACHE)
+def predict():
+    return task(times).map(ROWS, gain=task(load)()) if IS_RESULT else task(score).map(ROWS)
+
+def by_calls(client):
+    if IS_RESULT:
+        gain = client.submit(load)
+        return [client.submit(times, row, gain).result() for row in ROWS]
+    return [each.result() for each in client.map(score, ROWS)]
+
+def predictions(way):
+    if way == "plain":
+        return [score(row) for row in ROWS]
+    with meshflow.Client() as client:
+        if way == "calls-after-a-trial":
+            client.gather(client.map(score, ROWS))
+        if way.startswith("calls"):
+            return by_calls(client.options(cache=CACHE))
+        if way == "durable":
+            return list(client.map_durable(score, ROWS, cache=CACHE, calls_per_task=1).results())
+        return client.submit(predict, warm=way == "warm").result()
+
+if __name__ == "__main__":
+    print(json.dumps(predictions(sys.argv[1])))
+"""
+
+WAYS = ("tasks", "warm", "calls", "calls-after-a-trial", "durable")
+
+
+class Project:
+    def __init__(self, mesh, folder, holder, place, reader, path, cache):
+        self.mesh, self.folder, self.reader = mesh, folder / "project", reader
+        self.loads = folder / "log" / "loads"
+        self.weights = self.folder / "models" / "weights.nc"
+        self.loads.parent.mkdir()
+        self.weights.parent.mkdir(parents=True)
+        weights = f"WEIGHTS = {str(self.weights)!r}" if path == "global" else ""
+        head = HEAD.format(
+            folder=str(self.weights.parent), weights=weights, loads=bytes(self.loads), reader=READERS[reader]
+        )
+        model = head + HOLDERS[holder].replace("PATH", PATHS[path])
+        if place != "script":
+            (self.folder / "model.py").write_text(model)
+        code = f"{model}\n{PLACES[place]}" if place == "script" else PLACES[place]
+        program = PROGRAM.format(code=code, rows=ROWS, cache=cache, is_result=holder == "result")
+        (self.folder / "predict.py").write_text(program)
+
+    def train(self, gain):
+        new = self.loads.with_name("new")
+        if self.reader == "python":
+            new.write_text(str(gain))
+        else:
+            with pytest.importorskip("netCDF4").Dataset(new, "w") as file:
+                file.gain = gain
+        os.replace(new, self.weights)
+
+    def start(self, way):
+        """The predictions, and the processes of the mesh that have loaded the model."""
+        self.loads.write_text("")
+        command = [sys.executable, "predict.py", way]
+        with subprocess.Popen(
+            command, cwd=self.folder, env=self.mesh.environment, stdout=subprocess.PIPE, text=True
+        ) as program:
+            output, _ = program.communicate(timeout=PATIENCE_S)
+        assert program.returncode == 0
+        return json.loads(output), [pid for pid in self.loads.read_text().split() if int(pid) != program.pid]
+
+
+def cases():
+    for each in product(WAYS, HOLDERS, PLACES, READERS, PATHS, (False, True)):
+        way, holder, place, reader, path, cache = each
+        if (reader == "python" and path != "joined") or (way == "calls-after-a-trial" and not cache):
+            continue
+        if holder == "result" and (way in ("durable", "calls-after-a-trial") or place != "script"):
+            continue
+        name = "-".join([*each[:-1], "cache" if cache else "no_cache"])
+        yield pytest.param(*each, id=name, marks=() if name in QUICK else LONG)
+
+
+QUICK = (
+    "tasks-global-late-import-compiled-global-cache",
+    "tasks-object-script-compiled-literal-cache",
+    "warm-cached-script-compiled-global-cache",
+    "warm-lazy-global-module-python-joined-no_cache",
+    "calls-cached-script-python-joined-cache",
+    "calls-object-module-compiled-joined-cache",
+    "calls-after-a-trial-lazy-global-module-python-joined-cache",
+    "durable-cached-late-import-compiled-global-cache",
+)
+"""The other combinations are long tests."""
+
+
+@pytest.mark.parametrize(("way", "holder", "place", "reader", "path", "cache"), [*cases()])
+def test_new_weights_give_new_predictions(
+    calm: RealMesh, tmp_path: Path, way, holder, place, reader, path, cache
+) -> None:
+    project = Project(calm, tmp_path, holder, place, reader, path, cache)
+    for gain in (2, 3):
+        project.train(gain)
+        predictions, loads = project.start(way)
+        assert predictions == [gain * row for row in ROWS]
+        is_reset = place == "script" and holder in ("lazy-global", "object") and not way.startswith("calls")
+        assert is_reset or len(loads) <= SLOTS * (2 if way == "calls-after-a-trial" else 1), "too many loads"
+    assert predictions == project.start("plain")[0]
+    again, loads = project.start("tasks" if way == "warm" and cache else way)
+    assert again == predictions
+    if cache and way != "calls-after-a-trial" and (holder, place) != ("global", "module"):
+        assert not loads, "not cached"
+
+
+def test_the_quick_cases_exist() -> None:
+    assert {*QUICK} <= {each.id for each in cases()}
+
+
+def output_of(mesh: RealMesh, folder: Path, program: str, **modules: str):
+    """The result that a program prints, and its messages."""
+    for name, text in {"program": program, **modules}.items():
+        (folder / f"{name}.py").write_text(dedent(text))
+    command = [sys.executable, "program.py"]
+    ended = subprocess.run(
+        command, cwd=folder, env=mesh.environment, capture_output=True, text=True, timeout=PATIENCE_S
+    )
+    assert ended.returncode == 0, ended.stderr
+    return json.loads(ended.stdout), ended.stderr
+
+
+LOADERS = {
+    "cached": """
+        import functools, os, pathlib
+        @functools.cache
+        def model():
+            return int(pathlib.Path("weights.txt").read_text()), os.urandom(8).hex()
+    """,
+    "lazy-global": """
+        import os, pathlib
+        MODEL = None
+        def model():
+            global MODEL
+            if MODEL is None:
+                MODEL = int(pathlib.Path("weights.txt").read_text()), os.urandom(8).hex()
+            return MODEL
+    """,
+}
+
+
+@pytest.mark.parametrize("loader", LOADERS)
+@pytest.mark.parametrize("options", ["", "inputs=['weights.txt', 'frame.txt']"], ids=["undeclared", "declared"])
+def test_warm_runs_reload_for_new_weights_but_not_for_new_data(calm: RealMesh, tmp_path: Path, loader, options) -> None:
+    program = f"""
+        import json, pathlib, meshflow, loader
+        @meshflow.task({options})
+        def score():
+            frame = int(pathlib.Path("frame.txt").read_text())
+            gain, load = loader.model()
+            return gain * frame, load
+        @meshflow.workflow(warm=True)
+        def predict():
+            return score()
+        if __name__ == "__main__":
+            results = []
+            with meshflow.Client() as client:
+                for gain, frame in [(2, 1), (2, 10), (3, 10), (3, 100)]:
+                    pathlib.Path("weights.txt").write_text(str(gain))
+                    pathlib.Path("frame.txt").write_text(str(frame))
+                    results.append(client.submit(predict).result())
+            print(json.dumps(results))
+    """
+    results, _ = output_of(calm, tmp_path, program, loader=LOADERS[loader])
+    assert [score for score, _ in results] == [2, 20, 30, 300]
+    assert len({load for _, load in results}) == 2
+
+
+@pytest.mark.parametrize("cache", [False, True])
+def test_a_program_gets_new_weights_from_a_cached_loader_after_a_pause(calm: RealMesh, tmp_path: Path, cache) -> None:
+    program = f"""{LOADERS["cached"]}
+        import json, time, meshflow
+        def score(row):
+            return model()[0] * row
+        results = []
+        with meshflow.Client() as client:
+            for gain in (2, 3):
+                pathlib.Path("weights.txt").write_text(str(gain))
+                time.sleep(1.5)  # The pause is the subject.
+                results.append([client.options(cache={cache}).submit(score, row).result() for row in (1, 10, 100)])
+        print(json.dumps(results))
+    """
+    assert output_of(calm, tmp_path, program)[0] == [[2, 20, 200], [3, 30, 300]]
+
+
+def test_a_cached_call_inherits_a_file_that_a_later_uncached_call_has_loaded(tmp_path: Path, mesh: RealMesh) -> None:
+    loader = """
+        import functools, pathlib
+        @functools.cache
+        def model(name):
+            return int(pathlib.Path(name + ".txt").read_text())
+    """
+    program = """
+        import json, meshflow, loader
+        def score(name):
+            return loader.model(name)
+        with meshflow.Client() as client:
+            for name in ("first", "first", "second"):
+                client.submit(score, name).result()
+            print(json.dumps(client.options(cache=True).submit(score, "second").result()))
+    """
+    mesh.start("a", slots=1)
+    mesh.await_ready()
+    (tmp_path / "first.txt").write_text("1")
+    for gain in (2, 3):
+        (tmp_path / "second.txt").write_text(str(gain))
+        assert output_of(mesh, tmp_path, program, loader=loader)[0] == gain
+
+
+def test_a_new_revision_of_a_named_model_counts_as_an_upgrade(calm: RealMesh, tmp_path: Path) -> None:
+    program = """
+        import functools, json, pathlib, sys, meshflow
+        FOLDER = pathlib.Path.home() / ".cache/huggingface/hub/models--lab--cells"
+        @functools.cache
+        def model():
+            return int((FOLDER / "snapshots" / (FOLDER / "refs/main").read_text() / "weights").read_text())
+        @meshflow.task
+        def score(row):
+            return model() * row
+        @meshflow.workflow(cache=True, warm=True)
+        def predict(rows: list[int]):
+            return score.map(rows)
+        def download(revision, gain):
+            for path, text in ((f"snapshots/{revision}/weights", str(gain)), ("refs/main", revision)):
+                (FOLDER / path).parent.mkdir(parents=True, exist_ok=True)
+                (FOLDER / path).write_text(text)
+        if __name__ == "__main__":
+            with meshflow.Client() as client:
+                download("a" * 40, 2)
+                results = [client.submit(predict, {"rows": [1, 10, 100, 1000]}).result()]
+                download("b" * 40, 3)
+                results.append(client.submit(predict, {"rows": [1, 5]}).result())
+                results.append(client.submit(predict, {"rows": [1, 10, 100, 1000]}, remake=True).result())
+            print(json.dumps(results))
+    """
+    results, messages = output_of(calm, tmp_path, program)
+    assert results == [[2, 20, 200, 2000], [2, 15], [3, 30, 300, 3000]]
+    assert f"kept results were made with lab/cells {'a' * 12} (now {'b' * 12})" in messages
