@@ -10,6 +10,7 @@ from pathlib import PurePath
 from types import BuiltinFunctionType, CodeType, FunctionType, MethodType, ModuleType, SimpleNamespace
 from typing import Any
 
+from meshflow.dependencies import table_texts
 from meshflow.interpreter import user_code
 from meshflow.interpreter.loaded_modules import file_of, is_installed, variable
 
@@ -75,6 +76,13 @@ def script_globals(function: object) -> list[dict[str, object]]:
     return [each for each in tables if not _is_of_module(each)]
 
 
+def own_objects(values: Iterable[object]) -> list[Any]:
+    """The user's classes, and their objects with attributes, to which these values and functions refer."""
+    found = (each for each in _reachable(values, True) if type(each) not in (FunctionType, ModuleType))
+    kinds = ((each, each if issubclass(type(each), type) else type(each)) for each in found)
+    return [each for each, kind in kinds if _is_user_class(kind) and user_code.may_define(kind) and kind.__dictoffset__]
+
+
 def _is_of_module(table: dict[str, object]) -> bool:
     return getattr(sys.modules.get(str(table.get("__name__"))), "__dict__", None) is table
 
@@ -110,9 +118,10 @@ def _children(value: Any, has_code: bool) -> Iterable[object]:
         return list(islice(chain(dict.values(value), dict.keys(value)), _MAX_OBJECTS))
     if issubclass(kind, set | frozenset):
         return list(islice(value, _MAX_OBJECTS))
-    if kind.__module__.partition(".")[0] in ("numpy", "pandas"):
-        return _table_strings(value)
-    if kind is SimpleNamespace or kind.__module__.partition(".")[0] in _SETTINGS_PACKAGES:
+    package = kind.__module__.partition(".")[0]
+    if package in table_texts.PARTS:
+        return table_texts.PARTS[package](value)
+    if kind is SimpleNamespace or package in _SETTINGS_PACKAGES:
         return (getattr(value, "__dict__", None),)
     if kind is FunctionType:
         return _function_references(value) if has_code and not is_installed(value.__code__.co_filename) else ()
@@ -125,15 +134,6 @@ def _children(value: Any, has_code: bool) -> Iterable[object]:
     if kind is ModuleType or not _is_user_class(kind):
         return ()
     return (getattr(value, "__dict__", None), kind if has_code else None)
-
-
-def _table_strings(table: Any) -> list[object]:
-    """The cells of an array, series or data frame that may be texts. Large ones contain data, and no lists of files."""
-    if type(table).__name__ not in ("ndarray", "Series", "DataFrame") or table.size > _MAX_OBJECTS:
-        return []
-    if type(table).__name__ == "DataFrame":
-        return [table.iloc[:, index] for index, each in enumerate(table.dtypes) if each.kind in "OU"]
-    return list(table.flat if type(table).__name__ == "ndarray" else table) if table.dtype.kind in "OU" else []
 
 
 def _is_user_class(kind: type) -> bool:

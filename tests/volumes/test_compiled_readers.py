@@ -226,3 +226,38 @@ def test_a_path_that_is_derived_from_an_argument_counts(client, top, path):
     save(other.parent, 2, other.stem)
     completed(run(client, top))
     assert outputs(top) == {"o": b"2"}
+
+
+TABLES = {
+    "polars": ("polars.DataFrame({'path': PATHS})", "table['path'][0]"),
+    "pyarrow": ("pyarrow.table({'path': PATHS})", "table['path'][0].as_py()"),
+    "pandas": ("pandas.DataFrame(numpy.zeros((100, 300))).assign(path=PATHS[0])", "table['path'][0]"),
+}
+
+
+@pytest.mark.parametrize("package", TABLES)
+def test_a_path_in_a_table_counts(client, top, package):
+    pytest.importorskip(package)
+    table, path = TABLES[package]
+    flow = f"""
+import netCDF4, numpy, {package}
+from meshflow import task, workflow
+PATHS = [{str(top.parent / "disk/ref/a.nc")!r}]
+
+@task
+def table():
+    return {table}
+
+@task
+def read(table):
+    with netCDF4.Dataset({path}) as file:
+        return int(file.value)
+
+@workflow(cache=True)
+def main():
+    return read(table())
+"""
+    write(top, {"flow.py": flow})
+    for value in (1, 2):
+        save(top.parent / "disk/ref", value)
+        assert client.submit(top / "flow.py").result() == value
