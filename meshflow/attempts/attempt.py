@@ -84,6 +84,11 @@ class TaskAttempt(Struct, frozen=False, kw_only=True):
         return [getattr(self.task, name, None) for name in ("_arguments", "_keywords", "_row")]
 
     @property
+    def shared_values(self) -> list[object]:
+        """The task's function or callback, and the arguments that all rows of its map get."""
+        return [getattr(self.task, name, None) for name in ("_function", "_callback", "_arguments", "_keywords")]
+
+    @property
     def unsent_scripts(self) -> tuple[str, ...]:
         """For a step: the scripts that its command starts, and that only its inputs can provide."""
         return getattr(self.task, "_unsent_scripts", ())

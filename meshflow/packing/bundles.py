@@ -94,6 +94,8 @@ _BUNDLE_BYTES = 64 * 1024
 """A bundle is complete at this size. A larger value means fewer payloads in the store, but a node receives more bytes
 for the first task of a bundle."""
 
+_UNPICKLABLE_HINT = "; make it in the task, or once per process in a function with @functools.cache"
+
 
 class EnvironmentDigest(str):
     """Versions that would ignore a declared environment lack this class, and so cannot load the bundle."""
@@ -515,6 +517,6 @@ def _pickle_error(task: Named, error: Exception) -> PickleFailed:
     """The error for a task that cannot be pickled. It names the attribute that causes it, if there is a single one."""
     for attribute, value in vars(task).items():
         if reason := explain_unpicklable(value):
-            hint = "; make it in the task, or in a module beside the script" if uses_unpicklable(value) else ""
+            hint = _UNPICKLABLE_HINT if uses_unpicklable(value) else ""
             return PickleFailed(f"task {task.name!r}", f"its {attribute.lstrip('_')}: {reason}{hint}")
     return PickleFailed(f"task {task.name!r}", format_error(error))

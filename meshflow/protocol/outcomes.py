@@ -188,6 +188,8 @@ class Topic(Enum):
     OWN_DISK = "own_disk"
     EXCLUDED = "excluded"
     REPLACED_HOST = "replaced_host"
+    RELOADED = "reloaded"
+    REPLACED_PROCESS = "replaced_process"
     PACKAGES = "packages"
     """From an owner: the packages of a node differ from the submitter's."""
     HOSTS = "hosts"

@@ -12,6 +12,9 @@ Stamp = tuple[str, int]
 CHANGING = -1
 """In place of the time: the file has changed while it was read."""
 
+FOLDER = -2
+"""In place of the time: it only matters that the path is a folder."""
+
 
 def stamp(path: str, read_ns: int | None = None) -> Stamp:
     """The state of a file. If it has changed after the time `read_ns`, the stamp is outdated from the beginning. So
@@ -25,7 +28,10 @@ def stamp(path: str, read_ns: int | None = None) -> Stamp:
 
 def are_current(stamps: Iterable[Sequence[object]]) -> bool:
     """Whether all these files are still in this state."""
-    return all(_changed_ns(str(path)) == changed_ns for path, changed_ns in stamps)
+    return all(
+        os.path.isdir(str(path)) if changed_ns == FOLDER else _changed_ns(str(path)) == changed_ns
+        for path, changed_ns in stamps
+    )
 
 
 def _changed_ns(path: str) -> int:

@@ -173,6 +173,22 @@ def test_next_run_sees_change_of_file_read_during_import(lab):
         assert lab.run() == colour
 
 
+def test_new_file_in_a_folder_counts_only_if_an_import_has_listed_it(lab):
+    for name in ("shared", "plugins"):
+        (lab.folder / name).mkdir()
+    lab.install(f"""
+        import os
+        os.makedirs({str(lab.folder / "shared" / "cache")!r}, exist_ok=True)
+        plugins = os.listdir({str(lab.folder / "plugins")!r}) if os.path.exists({str(lab.folder / "plugins")!r}) else 0
+    """)
+    lab.script("import LIB", "return LIB.plugins")
+    assert lab.run() == []
+    (lab.folder / "shared" / "other").touch()
+    assert (lab.run(), lab.count()) == ([], 1)
+    (lab.folder / "plugins" / "new").touch()
+    assert lab.run() == ["new"]
+
+
 @pytest.mark.parametrize(
     "text",
     [
@@ -276,6 +292,60 @@ def test_functools_cache_is_shared_within_process_but_not_across_runs(lab):
     runs = [lab.run() for _ in range(2)]
     assert [value for _, value in runs[1]] == [3 * n for n in range(12)]
     assert lab.count() == len({pid for run in runs for pid, _ in run}) >= 2
+
+
+HANDLER = """
+    import functools, signal
+    @functools.cache
+    def watch_workers():
+        signal.signal(signal.SIGCHLD, lambda *details: None)
+"""
+
+
+def test_signal_handler_of_a_package_keeps_the_process(lab):
+    lab.install(HANDLER)
+    lab.script("import LIB", "LIB.watch_workers()\nreturn os.getpid()", flow="work.map(range(8))")
+    assert len(set(lab.run())) <= 2
+
+
+def notes_of_slow_rows(lab, top, body):
+    lab.script(top, f"import time\ntime.sleep(0.21)\n{body}", flow="work.map(range(4))")
+    run = lab.client.submit(lab.folder / "flow.py")
+    run.wait(PATIENCE_S)
+    run.result()
+    return run.notes
+
+
+@pytest.mark.parametrize(
+    ("top", "body", "name"),
+    [
+        ("ENCODER = None", "global ENCODER\nENCODER = ENCODER or {'gain': 2}", "ENCODER"),
+        ("MODELS = {}", "MODELS.setdefault('a', [1])", "MODELS"),
+        ("import functools\nclass A:\n net = functools.cached_property(lambda _: [1])\na = A()", "a.net", "A.net"),
+        ("class A:\n net = None", "A.net = A.net or [1]", "A.net"),
+        ("LAST = UNUSED = None", "global LAST\nLAST = UNUSED or n", ""),
+        (MODEL, "model()", ""),
+    ],
+    ids=["global", "dictionary", "cached_property", "class attribute", "number", "cached function"],
+)
+def test_run_names_a_lazy_value_that_each_task_loads_again(lab, top, body, name):
+    advice = "to load a model once per process, return it from a function with @functools.cache"
+    assert notes_of_slow_rows(lab, top, body) == (
+        [f"each task has filled its own copy of {name}; {advice}"] * bool(name)
+    )
+
+
+@pytest.mark.parametrize(
+    ("change", "cause"),
+    [
+        ("import signal\nsignal.signal(signal.SIGUSR1, lambda *details: None)", "a signal handler"),
+        ("import threading\nthreading.Thread(target=lambda: time.sleep(9), daemon=True).start()", "a thread"),
+    ],
+    ids=["handler", "thread"],
+)
+def test_run_says_why_processes_with_a_model_are_replaced(lab, change, cause):
+    (note,) = notes_of_slow_rows(lab, MODEL, f"model()\n{change}")
+    assert f"have lost the results of model(), because of {cause}" in note
 
 
 def test_functools_cache_miss_uses_globals_of_current_task(lab):

@@ -215,6 +215,14 @@ WORDINGS = {
         "outputs were replaced that had been edited since their steps wrote them: ",
         "to keep an edit, give the file another name",
     ),
+    Topic.RELOADED: Wording(
+        "each task has filled its own copy of ",
+        "to load a model once per process, return it from a function with @functools.cache",
+    ),
+    Topic.REPLACED_PROCESS: Wording(
+        "processes were replaced after tasks, and have lost the results of ",
+        "to load only once, let each task end or undo what it has started",
+    ),
     Topic.OLD_VERSIONS: Wording("replaced files take room in ", "meshflow gc --old-files FOLDER removes them"),
 }
 """In the order in which the sentences are shown."""

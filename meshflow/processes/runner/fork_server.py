@@ -92,6 +92,7 @@ def main(control_fileno: int, imports_fileno: int | None = None, node_name: str 
     faulthandler.enable()
     # Log messages of a task are part of its output. A task may change this, for example with `basicConfig(force=True)`.
     logging.basicConfig(level=logging.INFO, format="%(levelname)s %(name)s: %(message)s")
+    logging.getLogger("sentence_transformers").setLevel(logging.WARNING)  # At INFO, each call prints a progress bar.
     taint.watch()
     shared_memory.install()
     process_environment.watch_packages()

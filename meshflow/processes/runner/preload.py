@@ -30,7 +30,7 @@ from meshflow.dependencies.observer import observer
 from meshflow.interpreter.loaded_modules import is_installed, spec_of
 from meshflow.interpreter.process_environment import assign
 from meshflow.system import process_tree
-from meshflow.system.file_stamps import CHANGING, Stamp, stamp
+from meshflow.system.file_stamps import CHANGING, FOLDER, Stamp, stamp
 
 _METADATA = (".dist-info", ".egg-info", ".egg")
 
@@ -68,6 +68,8 @@ class Preloader:
         self._open_files = process_tree.descriptors()
         self._read: dict[str, None] = {}
         """The files that imports have read or looked for, such as `matplotlibrc`."""
+        self._listed: set[str] = set()
+        """The folders that they have listed."""
         self._folders: list[str] = []
         """The temporary folders that they have made."""
         importlib.invalidate_caches()
@@ -109,7 +111,11 @@ class Preloader:
         folders = [stamp(entry) for entry in sys.path if is_installed(os.path.join(entry, ""))]
         stamps = {name: stamp(file, self._began_ns) for name, file in files.items()}
         few = [each for name, each in stamps.items() if each[1] == CHANGING or _is_package(name)]
-        return [*folders, *few, *map(stamp, settings)], sorted({*map(os.path.dirname, files.values())})
+        return [*folders, *few, *map(self._stamp_of_setting, settings)], sorted({*map(os.path.dirname, files.values())})
+
+    def _stamp_of_setting(self, path: str) -> Stamp:
+        """`os.makedirs` asks whether the temporary folder exists, in which other programs keep creating files."""
+        return (path, FOLDER) if path not in self._listed and os.path.isdir(path) else stamp(path)
 
     def _new(self) -> dict[str, Any]:
         return {name: module for name, module in sys.modules.copy().items() if name not in self._known}
@@ -140,6 +146,10 @@ class Preloader:
             if isinstance(file, str | os.PathLike) and "r" in mode:
                 self._read[os.path.abspath(os.fsdecode(file))] = None
 
+        def listed(path: object = ".") -> None:
+            if isinstance(path, str | os.PathLike):
+                self._listed.add(os.path.abspath(os.fsdecode(path)))
+
         def seeded(generator: random.Random, a: object = None, *_: object, **__: object) -> None:
             if a is None and type(generator) is random.Random:
                 _generators.append(generator)
@@ -147,6 +157,8 @@ class Preloader:
         with ExitStack() as watches:
             for holder, name in ((builtins, "open"), (io, "open"), (os.path, "exists"), (os.path, "isfile")):
                 watches.enter_context(_intercept(holder, name, before=opened))
+            for name in ("listdir", "scandir"):
+                watches.enter_context(_intercept(os, name, before=listed))
             watches.enter_context(_intercept(random.Random, "seed", before=seeded))
             watches.enter_context(_intercept(tempfile, "mkdtemp", after=self._folders.append))
             yield

@@ -18,6 +18,7 @@ import os
 import select
 import socket
 import sys
+from collections import Counter
 from collections.abc import Callable, Iterator
 from functools import partial
 from time import time as wall_clock  # A task may replace `time.time`.
@@ -95,6 +96,9 @@ longer one finds what it has left."""
 
 _PAUSE_S = 0.2
 """Calls get new weights only after such a pause, so a file that keeps changing does not replace a busy process."""
+
+_SLOW_S = 0.2
+"""A task that takes so long may have loaded a model (`reloads.py`)."""
 
 _COMPLETED = State.COMPLETED  # Finding a member of an enumeration takes as long as a call.
 
@@ -183,6 +187,8 @@ class TaskRunner:
         self._import_log = ImportLog()
         self._meter = Meter()
         self._calls_ended_at = 0.0
+        self._slow_counts = Counter[str]()
+        """How often each task, or the instances of each map, have been slow in this process."""
         self._workflow_id = RunId("")
         self._dag_name = ""
         """Those of the current job."""
@@ -414,6 +420,8 @@ class TaskRunner:
         if took_s > BUSY_S:
             ended = replace(ended, usage=self._meter.take(took_s))
         is_last = self._clean_up(took_s) or self._taint.is_present()
+        if took_s > _SLOW_S:
+            ended = self._after_slow_task(job, name, ended, is_last=is_last)
         if took_s > _FILES_S or ended.state is not _COMPLETED:
             if importer.active is not None:
                 importer.active.code = ()
@@ -421,6 +429,19 @@ class TaskRunner:
         if spare.folder is not None:
             spare.settle(keep=not is_last and self._link.has_task())
         return TimedEnd(ended, started_at, ended_at, is_last, client.has_signalled)
+
+    def _after_slow_task(self, job: SingleJob, name: str, ended: AttemptEnd, *, is_last: bool) -> AttemptEnd:
+        if isinstance(job, InstanceJob):
+            name = job.mapped
+        elif job.called:
+            name = job.called.name
+        self._slow_counts[name] += 1
+        is_one_of_many = isinstance(job, InstanceJob) or job.called is not None
+        if not (is_last and is_one_of_many and ended.state is _COMPLETED) or observer.is_full:
+            return ended
+        from meshflow.processes.runner import reloads  # Few tasks need it.
+
+        return replace(ended, outcome=ended.outcome.with_notes(reloads.replacement_notes(self._taint.cause())))
 
     def _discard(self, used: str, started_at: float) -> TimedEnd:
         """The attempt has used the project in a stand-in. Its modules may remember what they have seen there."""
@@ -462,10 +483,24 @@ class TaskRunner:
     def _attempt(self, attempt: TaskAttempt, host: NodeHost) -> AttemptEnd:
         if attempt.job.folders and not task_folders.can_start(attempt, self._link):
             ended = _NO_FOLDER
+        elif self._slow_counts and self._slow_counts[attempt.defined_as] == 1:
+            ended = self._run_watching_lazy_values(attempt, host)
         else:
             ended = self._run_pipeline(attempt, host)
         if not host.has_executed:
             observer.end()
+        return ended
+
+    def _run_watching_lazy_values(self, attempt: TaskAttempt, host: NodeHost) -> AttemptEnd:
+        """The task was slow before in this process, and may now load the same again."""
+        with observer.paused():
+            from meshflow.processes.runner.reloads import LazyValues  # Few tasks need it.
+
+            values = LazyValues(attempt.shared_values)
+        self._slow_counts[attempt.defined_as] += 1
+        ended = self._run_pipeline(attempt, host)
+        for note in values.notes():
+            task_notes.add(note)
         return ended
 
     def _with_folder_notes(self, ended: AttemptEnd, job: SingleJob, number: int, error_text: str) -> AttemptEnd:

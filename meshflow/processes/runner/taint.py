@@ -31,6 +31,7 @@ from meshflow.pickling import pickler
 from meshflow.processes.runner.exit import is_installed
 from meshflow.sources import module_state
 from meshflow.sources.state import settings
+from meshflow.system import process_tree
 
 _OWN_THREAD = "meshflow-answers"
 
@@ -142,6 +143,7 @@ class Taint:
         """The checks for the modules that were imported."""
         self._arguments = list(sys.argv)
         self._set_by_calls = _set_by_calls()
+        self._handlers = _handlers()
         self._task_count = 0
 
     def is_present(self) -> bool:
@@ -169,7 +171,31 @@ class Taint:
 
     def _have_calls_changed(self) -> bool:
         _calls.clear()
-        return _set_by_calls() != self._set_by_calls or _scheduling(0) != _scheduling(os.getppid())
+        return (
+            self._has_handler() or _set_by_calls() != self._set_by_calls or _scheduling(0) != _scheduling(os.getppid())
+        )
+
+    def _has_handler(self) -> bool:
+        """A package installs its signal handler once, as torch's `DataLoader` does, so that belongs to the process."""
+        pairs = zip(_handlers(), self._handlers, strict=True)
+        return any(handler != first and not _is_of_package(handler) for handler, first in pairs)
+
+    def cause(self) -> str:
+        """The change for which the process is replaced, in words."""
+        if process_tree.has_children():
+            return "a child process that was still running"
+        if has_threads():
+            return "a thread that was still running"
+        return "a signal handler" if self._has_handler() else "a changed setting of the process"
+
+
+def _handlers() -> list[object]:
+    return list(map(signal.getsignal, _SIGNALS))
+
+
+def _is_of_package(handler: object) -> bool:
+    module = str(getattr(handler, "__module__", ""))
+    return module.partition(".")[0] not in sys.stdlib_module_names and is_installed(module)
 
 
 def _are_many_open() -> bool:
@@ -183,7 +209,6 @@ def _set_by_calls() -> tuple[object, ...]:
     return (
         (sys.getswitchinterval(), sys.gettrace(), sys.getprofile()),
         (gc.isenabled(), gc.get_threshold()),
-        list(map(signal.getsignal, _SIGNALS)),
         _query_signal_mask(signal.SIG_BLOCK, ()),
         [any(signal.getitimer(kind)) for kind in (signal.ITIMER_VIRTUAL, signal.ITIMER_PROF)],
         list(map(resource.getrlimit, _LIMITS)),
