@@ -328,6 +328,9 @@ def of_waiting(task: Task, subject: str, nodes: Sequence[Node], wait: Wait = UNK
             return _of_limit(task, subject)
         case TaskState.LIMITED:
             return Reason("upstream_pending", subject, "waits until its caller has its resources again", task.queued_at)
+        case TaskState.THROTTLED:
+            text = "waits until a slower step has taken the large results of earlier rows"
+            return Reason("limit_reached", subject, text, task.queued_at)
         case TaskState.DEFERRED:
             return Reason("upstream_pending", subject, "waits until no later step can need its files", task.queued_at)
         case TaskState.AWAITING if task.wait is None:

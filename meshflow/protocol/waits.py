@@ -41,6 +41,8 @@ class TaskState(IntEnum):
     """The task removes temporary files that a kept step may still need."""
     SUSPENDED = 13
     """The task has given up its process, and none of the calls for which it waits has ended."""
+    THROTTLED = 14
+    """The large results of other instances of its map wait for a slower map."""
 
 
 class Mismatch(IntEnum):

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 
 from meshflow.core.dispatch.constraints import Constraints, match
 from meshflow.core.owner.dagowner import DagOwner
-from meshflow.core.owner.task_states import ENDED, LIMITED, QUEUED, RUNNING, SUSPENDED, UPSTREAM
+from meshflow.core.owner.task_states import ENDED, LIMITED, QUEUED, RUNNING, SUSPENDED, THROTTLED, UPSTREAM
 from meshflow.core.run.holders import absent_holder, tasks_below
 from meshflow.protocol.limits import limit_of
 from meshflow.protocol.member import Member
@@ -74,7 +74,7 @@ class BlockedTasks:
         if state == SUSPENDED:
             suspension = self._fold.history.suspensions.get(task)
             return suspension is not None and suspension.timeout_s is None
-        return state in (UPSTREAM, LIMITED, QUEUED, ENDED)
+        return state in (UPSTREAM, THROTTLED, LIMITED, QUEUED, ENDED)
 
     def _host_of(self, task: int) -> str:
         return self._hosts.get(self._fold.started_on[task][2], "")

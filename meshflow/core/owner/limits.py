@@ -87,6 +87,12 @@ class Limits:
                 held[task] = gate.waiting[task] = None
         return held
 
+    def forget(self, tasks: Sequence[int]) -> None:
+        """These tasks, which have not started, give up their places until they are ready again."""
+        for task in tasks:
+            if (gate := self._gate(task)) is not None:
+                gate.end(task)
+
     def is_holding(self, task: int) -> bool:
         """Whether a task waits for `release`."""
         if any(task in tasks for tasks in self._without_holder.values()):

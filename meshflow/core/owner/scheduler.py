@@ -38,6 +38,7 @@ from meshflow.core.owner.task_states import (
     RUNNING,
     SUSPENDED,
     TAKEOVER,
+    THROTTLED,
     UNLOGGED,
     UPSTREAM,
     WAITING,
@@ -66,6 +67,7 @@ from meshflow.protocol.records import (
 from meshflow.protocol.waits import TaskState
 
 if TYPE_CHECKING:
+    from meshflow.core.owner.backpressure import Backpressure
     from meshflow.core.owner.removals import Removals
     from meshflow.core.owner.suspended_callers import SuspendedCallers
     from meshflow.core.owner.value_order import Callers
@@ -101,6 +103,8 @@ class DagScheduler:
         self._queueing = queueing
         self._retry_at: Deadlines[int] | None = None
         self._removals: Removals | None = None
+        self._backpressure: Backpressure | None = None
+        """None until an instance has a large result."""
         self._barriers: deque[_Barrier] = deque()
 
     # --- entries ---
@@ -129,6 +133,8 @@ class DagScheduler:
                     self.hold_until_logged(self.fold.instances(task))  # invariant 3
                 if task in self.fold.held:
                     self._prioritize(order.memory_blockers(self.fold, task), entry.value.holder)
+                    if self._backpressure is None and self.fold.mapped_of(task) != task:
+                        self._watch_backlogs()
             case TaskCalled():
                 self.limits = self.limits or Limits(self.fold)
                 self.hold_until_logged(range(len(states.codes), self.fold.total_count))  # invariant 3
@@ -137,11 +143,18 @@ class DagScheduler:
                 states.move([each for each in states.select(tasks, ENDED) if not self._has_ended(each)], UPSTREAM)
         if step is not NOTHING:
             self._follow(step)
+        if self._backpressure is not None:
+            self._backpressure.note(entry, *step.ended)
         if self._removals is not None:
             released = states.select(self._removals.release(_ended_by(entry, step)), DEFERRED)
             if released:
                 self._route(released, is_new=True)
         return step
+
+    def _watch_backlogs(self) -> None:
+        from meshflow.core.owner.backpressure import Backpressure  # Few runs need it.
+
+        self._backpressure = Backpressure(self.fold, self._queueing.slot_count)
 
     def _has_ended(self, task: int) -> bool:
         return self.fold.states[task].is_final
@@ -229,6 +242,8 @@ class DagScheduler:
         if self.suspensions:
             self.states.move(tasks, min(self.suspensions))
             return
+        if self._backpressure is not None:
+            tasks = self._hold(tasks, self._backpressure.hold_back(tasks), THROTTLED)
         if self.limits:
             tasks = self._hold(tasks, self.limits.hold_back(tasks), LIMITED)
         if tasks:
@@ -299,6 +314,8 @@ class DagScheduler:
             is_unlogged = self._barriers and any(task in barrier.tasks for barrier in self._barriers)
             if is_unlogged or self.states.codes[task] != UPSTREAM or task in self.active.abandoned:
                 return tasks[:place]
+            if self._backpressure is not None and not self._backpressure.may_chain(task):
+                return tasks[:place]
         return tasks
 
     def release_logged(self) -> None:
@@ -315,8 +332,19 @@ class DagScheduler:
         if self.suspended_callers and (due := self.suspended_callers.release(now + self.wall_offset_s)):
             self._route(self.states.select(due, SUSPENDED), is_new=True)
             self._prioritize(due)  # With its process, a caller would not have waited for a slot at all.
+        if self._backpressure is not None and self._backpressure.is_due:
+            self._apply_backpressure(self._backpressure)
         if self.limits and (admitted := self.limits.release(now)):
             self._route(self.states.select(admitted, LIMITED))
+
+    def _apply_backpressure(self, backpressure: "Backpressure") -> None:
+        offered = self.states.select(backpressure.throttle(), QUEUED, LIMITED)
+        if offered:
+            self.unqueue(offered)
+            if self.limits:
+                self.limits.forget(offered)
+            self._route(offered)
+        self._route(self.states.select(backpressure.release(), THROTTLED))
 
     def release_awaiting(self, now: float, wall_offset_s: float, callers: "Callers") -> None:
         """Log the waits that begin or end. A task gets its value only after the log says which value that is."""
@@ -344,6 +372,8 @@ class DagScheduler:
             return self.value_waits is not None and self.value_waits.is_holding(task)
         if state == UNLOGGED:
             return any(task in barrier.tasks for barrier in self._barriers) and not self.log.is_idle
+        if state == THROTTLED:
+            return self._backpressure is not None and self._backpressure.is_holding(task)
         if state == LIMITED:
             return self.limits is not None and self.limits.is_holding(task)
         return state in self.suspensions
@@ -354,6 +384,8 @@ class DagScheduler:
 
     def deadline(self) -> float:
         """When `release_due` or `release_awaiting` is next due."""
+        if self._backpressure is not None and self._backpressure.is_due:
+            return -math.inf
         due = math.inf if self._retry_at is None else self._retry_at.next_at()
         if self.suspended_callers:
             due = min(due, self.monotonic(self.suspended_callers.deadline()))

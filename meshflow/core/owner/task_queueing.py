@@ -79,6 +79,10 @@ class TaskQueueing:
         """Remove and return all tasks."""
         return self._dispatcher.remove_run(self._run)
 
+    def slot_count(self) -> int:
+        """The slots of all nodes."""
+        return sum(member.slots for member in self._dispatcher.members.values())
+
     def _position(self, task: int) -> _Position:
         spec = self._fold.tasks.shapes[task]
         # Until a map is split, its large inputs pile up, and its instances cannot be chained.

@@ -28,9 +28,10 @@ from meshflow.protocol.waits import TaskState
     AWAITING,
     DEFERRED,
     SUSPENDED,
+    THROTTLED,
 ) = TaskState
 
-HELD = (BACKOFF, SUSPENDED, DEFERRED, AWAITING, UNLOGGED, TAKEOVER, PAUSED, LIMITED)
+HELD = (BACKOFF, SUSPENDED, DEFERRED, AWAITING, UNLOGGED, TAKEOVER, PAUSED, THROTTLED, LIMITED)
 """The states in which the owner holds a ready task back, in the order in which it tests for them."""
 
 WAITING = (READY, *HELD, QUEUED)
@@ -54,6 +55,7 @@ TRANSITIONS = (
     Transition((READY,), UNLOGGED, "log not written"),
     Transition((READY,), TAKEOVER, "nodes not heard"),
     Transition((READY,), PAUSED, "run paused"),
+    Transition((READY,), THROTTLED, "results pile up"),
     Transition((READY,), LIMITED, "limit reached"),
     Transition((READY,), QUEUED, "nothing holds it"),
     Transition(HELD, READY, "released"),

@@ -247,6 +247,10 @@ class DagRun(TaskGraph):
         pending, states = self._pending_parents, self.states
         return [task for task in tasks if not pending[task] and not states[task].is_final]
 
+    def pending_count(self, task: int) -> int:
+        """The number of parents for which a task still waits."""
+        return self._pending_parents[task]
+
     def awaited(self, task: int, most: int) -> list[int]:
         """The tasks that must end before this one can start; nothing if it has more than `most` parents. For a
         parent that it will follow, this is the first instance that has not ended."""

@@ -138,6 +138,10 @@ class TaskGraph:
         """The tasks that it waits for, with the slots of their edges."""
         return self._parents[task]
 
+    def children(self, task: int) -> Sequence[int]:
+        """The tasks that wait for it. For an instance, these are the instances that follow it."""
+        return self._children[task]
+
     def are_alike(self, tasks: Sequence[int]) -> bool:
         """Whether the tasks have the same options and parents. This makes no call for each task."""
         columns: tuple[Sequence[object], ...] = (self.tasks.shapes, self._parents)

@@ -280,7 +280,10 @@ def expand(
             tasks.append(task._replace(name=f"{task.name}[{index}]", splits=None))
             rows[instance], mapped[instance] = content(row), entry.task
             shared = [each for each in parents if tasks[mapped.get(each, each)].name not in (task.splits or ())]
-            edges += [Edge(instances[index], instance, "element") for instances in followed]
+            for instances in followed:
+                links = entry.links if isinstance(entry, TaskEnded) else None
+                numbers = links[tasks[mapped[instances[0]]].name][index] if links else (index,)
+                edges += [Edge(instances[number], instance, "element") for number in numbers]
             edges += [Edge(parent, instance) for parent in shared] + [Edge(instance, child) for child in children]
     edges.sort(key=lambda edge: (edge.slot is None, mapped.get(edge.parent, edge.parent)))
     split = [each if each.splits is None else each._replace(at_most_once=False, retries=0) for each in tasks]

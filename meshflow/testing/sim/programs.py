@@ -11,7 +11,7 @@ from typing import TypedDict
 
 from meshflow.protocol.graph import DagDefinition, DagSpec, Edge, TaskSpec, WorkflowSpec
 from meshflow.protocol.jobs import SingleJob
-from meshflow.protocol.records import State
+from meshflow.protocol.records import Links, State
 
 _ALWAYS_ENCODED_COUNT = 8
 """The fields of a program before `peak_bytes`."""
@@ -33,6 +33,7 @@ class Options(TypedDict, total=False):
     follows: tuple[str, ...]
     persist: bool
     needs: str
+    limit: str
     row_count: int
     resumes: int
     wait_name: str
@@ -70,6 +71,8 @@ class Program:
     """What its caller has passed. The result depends on it."""
     is_wait: bool = False
     """Whether it is a `wait_for`, whose result depends on the sent value."""
+    group_size: int = 0
+    """How many instances of each followed map belong to one of its rows; 0: the one with the same number."""
 
     def encode(self) -> bytes:
         """The program in place of pickled code."""
@@ -91,12 +94,20 @@ class Program:
         if self.rows is None:
             return self
         if is_split:
-            return Program(self.duration_s, rows=self.rows, has_large_rows=self.has_large_rows, argument=self.argument)
+            split = Program(self.duration_s, rows=self.rows, has_large_rows=self.has_large_rows, argument=self.argument)
+            return replace(split, group_size=self.group_size)
         return replace(self, rows=None)
 
     def split(self, result: bytes) -> tuple[bytes, ...] | None:
         """The rows of a task with this result; None: the task is not mapped."""
         return None if self.rows is None else tuple(result_of(f"row {index}", [result]) for index in range(self.rows))
+
+    def links(self, job: SingleJob) -> Links | None:
+        """Those of the split that this job makes. The members of a group are as far apart as possible."""
+        if self.rows is None or not self.group_size:
+            return None
+        groups = tuple(tuple(range(row, self.rows * self.group_size, self.rows)) for row in range(self.rows))
+        return {each.task: groups for each in job.inputs if each.count}
 
 
 def result_of(name: str, inputs: list[bytes]) -> bytes:

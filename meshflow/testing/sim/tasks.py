@@ -437,7 +437,7 @@ class Tasks:
         rows = program.split(execution.result) if state is State.COMPLETED else None
         values = None if rows is None else tuple(map(Value, rows))
         times = (execution.started_at, now)
-        finished = Finished(attempt, state, value, program.limit, "", *times, values)
+        finished = Finished(attempt, state, value, program.limit, "", *times, values, links=program.links(process.job))
         if state is not State.COMPLETED:
             cause = Cause.RUN_STOPPED if execution.is_caller and state is State.STOPPED else Cause.RAISED
             finished = with_outcome(finished, killed or Outcome(cause, f"it was told to end as {state.value}"))

@@ -1,0 +1,202 @@
+"""Throttles a map whose large results pile up before a slower map, so that memory does not grow with the rows.
+
+From its first large backlog (`core/run/backlog.py`) on, a map has a *window*: a limit for its waiting results and its
+unfinished instances together.
+
+Invariants, because of which nothing deadlocks:
+1. The tasks for which the consumer of a waiting result waits are never held.
+2. Without a backlog, only instances that have not started count. So a map whose results nobody can use yet runs freely.
+3. A map below a caller with limits or resources is never held, because its consumers may need what the caller has.
+4. Neither is a caller that resumes, nor any task of a run that stops.
+"""
+
+from collections import OrderedDict
+from collections.abc import Callable, Iterable, Sequence
+
+from meshflow.core.run.backlog import Backlog, tasks_until_consumed, waiting_bytes
+from meshflow.core.run.dagrun import DagRun
+from meshflow.core.run.holders import callers_of
+from meshflow.core.run.packs import expand_packs
+from meshflow.protocol.needs import NO_NEEDS
+from meshflow.protocol.records import Entry, Stop, TaskCalled, TaskEnded, TaskStarted, ValuesLost
+
+BACKLOG_BYTES = 32 * 2**20
+"""A smaller backlog is always allowed."""
+
+_SPARE_COUNT = 2
+"""So many results may wait besides one for each slot."""
+
+
+class _Window:
+    """That of one throttled map."""
+
+    def __init__(self, running: Iterable[int]) -> None:
+        self.held: OrderedDict[int, None] = OrderedDict()
+        self.queued: dict[int, None] = {}
+        """The instances that were released, and have not started."""
+        self.running = dict.fromkeys(running)
+
+    def room(self, backlog: Backlog, slot_count: int) -> int:
+        """How many further instances may be released."""
+        size = slot_count + _SPARE_COUNT
+        count = len(backlog.sizes)
+        if not count:
+            return size - len(self.queued)
+        size = max(size, BACKLOG_BYTES * count // backlog.total_bytes)
+        return size - count - len(self.queued) - len(self.running)
+
+    def forget(self, task: int) -> None:
+        """The instance has ended, or is no longer ready."""
+        self.held.pop(task, None)
+        self.queued.pop(task, None)
+        self.running.pop(task, None)
+
+
+class Backpressure:
+    """The backlogs and windows of one dag run. `slot_count` gives the slots of the mesh."""
+
+    def __init__(self, fold: DagRun, slot_count: Callable[[], int]) -> None:
+        self._fold = fold
+        self._slot_count = slot_count
+        self._backlogs: dict[int, Backlog] = {}
+        self._windows: dict[int, _Window] = {}
+        self._dependents: dict[int, dict[int, None]] = {}
+        """For each task: the producers whose results leave the backlog only after it."""
+        self._needed: dict[int, None] = {}
+        """The held tasks that invariant 1 releases."""
+        self._changed: dict[int, None] = {}
+        """The maps whose windows may have room, or that may need a window."""
+        self._review(fold.held)
+
+    @property
+    def is_due(self) -> bool:
+        """Whether `throttle` or `release` may have something to do."""
+        return bool(self._changed or self._needed)
+
+    def note(self, *entries: Entry) -> None:
+        """The fold has applied these entries."""
+        for entry in expand_packs(entries):
+            match entry:
+                case TaskStarted(task=task):
+                    self._note_start(task)
+                case TaskEnded(task=task):
+                    self._note_end(task, is_repeated=entry.retry)
+                case TaskCalled(caller=caller):
+                    self._review(self._dependents.pop(caller, ()))
+                case ValuesLost():
+                    self._note_loss()
+        if self._fold.stop is not Stop.NONE:
+            self._needed |= {task: None for window in self._windows.values() for task in window.held}
+            self._windows.clear()
+
+    def _note_start(self, task: int) -> None:
+        window = self._touch(task)
+        if window is not None:
+            window.forget(task)
+            window.running[task] = None
+        if task in self._dependents:
+            self._review(self._dependents.pop(task))
+
+    def _note_end(self, task: int, *, is_repeated: bool) -> None:
+        window = self._touch(task)
+        if window is not None:
+            window.forget(task)
+        self._review([*self._dependents.pop(task, ()), task])
+        if is_repeated:  # Also after a probe of the cache, its inputs wait again.
+            self._review({self._fold.mapped_of(parent): parent for parent, _ in self._fold.parents(task)}.values())
+
+    def _note_loss(self) -> None:
+        for mapped, window in self._windows.items():
+            self._changed[mapped] = None
+            window.queued = dict.fromkeys(self._fold.open_of(window.queued))
+        self._review([producer for backlog in self._backlogs.values() for producer in backlog.sizes])
+
+    def _touch(self, task: int) -> _Window | None:
+        mapped = self._fold.mapped_of(task)
+        if mapped == task or mapped not in self._windows:
+            return None
+        self._changed[mapped] = None
+        return self._windows[mapped]
+
+    def _review(self, producers: Iterable[int]) -> None:
+        """Decide anew whether the results of these tasks are in a backlog."""
+        fold = self._fold
+        for producer in producers if fold.stop is Stop.NONE else ():
+            mapped = fold.mapped_of(producer)
+            tasks = [] if mapped == producer else tasks_until_consumed(fold, producer)
+            if tasks or mapped in self._backlogs:
+                backlog = self._backlogs.get(mapped) or self._backlogs.setdefault(mapped, Backlog())
+                backlog.set(producer, waiting_bytes(fold, producer, tasks[0]) if tasks else 0)
+                self._changed[mapped] = None
+            for task in tasks:
+                self._dependents.setdefault(task, {})[producer] = None
+            self._needed |= {task: None for task in tasks[1:] if self.is_holding(task)}
+
+    def throttle(self) -> list[int]:
+        """Give windows to the maps with large backlogs. Returns their instances, which must pass the holds again."""
+        fold = self._fold
+        instances: list[int] = []
+        for mapped in self._changed if fold.stop is Stop.NONE else ():
+            backlog = self._backlogs[mapped]
+            is_large = len(backlog.sizes) > _SPARE_COUNT and backlog.total_bytes >= BACKLOG_BYTES
+            if is_large and mapped not in self._windows and self._may_throttle(mapped):
+                self._windows[mapped] = _Window(filter(fold.started_on.__contains__, fold.instances(mapped)))
+                instances += fold.instances(mapped)
+        return instances
+
+    def _may_throttle(self, mapped: int) -> bool:
+        """It would save nothing if a task needs all results at once."""
+        fold = self._fold
+        if any(mapped not in fold.followed(child) for child in fold.children(mapped)):
+            return False
+        callers = [(each, fold.tasks.shapes[each]) for each in callers_of(fold.calls, mapped)]
+        return not any(shape.limit or fold.needs.of(each, shape) != NO_NEEDS for each, shape in callers)  # invariant 3
+
+    def hold_back(self, tasks: Sequence[int]) -> dict[int, None]:
+        """Those of these ready tasks that must wait for `release`."""
+        held: dict[int, None] = {}
+        for task in tasks if self._windows else ():
+            window = self._touch(task)
+            if window is None or task in window.queued or task in self._fold.calls.callers:
+                continue
+            held[task] = window.held[task] = None
+            if self._fold.attempts[task]:
+                window.held.move_to_end(task, last=False)
+            if self._is_needed(task):
+                self._needed[task] = None
+        return held
+
+    def _is_needed(self, task: int) -> bool:
+        """A consumer itself may be held: the backlog of its own map then shrinks first."""
+        producers = self._dependents.get(task, ())
+        return any(task in tasks_until_consumed(self._fold, each)[1:] for each in producers)
+
+    def is_holding(self, task: int) -> bool:
+        """Whether a task waits for `release`."""
+        window = self._windows.get(self._fold.mapped_of(task))
+        return task in self._needed or (window is not None and task in window.held)
+
+    def may_chain(self, task: int) -> bool:
+        """Whether a task may start right after its parent, without passing the holds."""
+        mapped = self._fold.mapped_of(task)
+        return mapped not in self._windows or not self._backlogs[mapped].sizes
+
+    def release(self) -> list[int]:
+        """The held tasks that may run now."""
+        released = [*self._needed]
+        self._needed.clear()
+        for task in released:
+            if (window := self._touch(task)) is not None:
+                self._admit(window, task)
+        for mapped in self._changed:
+            window = self._windows.get(mapped)
+            while window and window.held and window.room(self._backlogs[mapped], self._slot_count()) > 0:
+                released.append(next(iter(window.held)))
+                self._admit(window, released[-1])
+        self._changed.clear()
+        return released
+
+    def _admit(self, window: _Window, task: int) -> None:
+        window.held.pop(task, None)
+        if self._fold.is_open(task) and task not in self._fold.started_on:
+            window.queued[task] = None

@@ -1,0 +1,85 @@
+"""The large results of a map's instances that wait for the instances of a later map.
+
+Invariant: a result is in the backlog only if its consumer can start without any further instance of the same map. So a
+backlog shrinks even while the map is throttled (`core/owner/backpressure.py`). The results for an incomplete group, or
+for a task that needs every row, are not in it.
+"""
+
+from collections.abc import Iterator
+
+from meshflow.core.run.dagrun import DagRun
+
+_MAX_AWAITED = 16
+"""The number of tasks for which a consumer may still wait."""
+
+
+class Backlog:
+    """That of one map."""
+
+    def __init__(self) -> None:
+        self.sizes: dict[int, int] = {}
+        """For each instance with a waiting result: the bytes that wait for its consumer."""
+        self.total_bytes = 0
+
+    def set(self, producer: int, size_bytes: int) -> None:
+        """0: the result waits no longer."""
+        self.total_bytes += size_bytes - self.sizes.pop(producer, 0)
+        if size_bytes:
+            self.sizes[producer] = size_bytes
+
+
+def tasks_until_consumed(fold: DagRun, producer: int) -> list[int]:
+    """A consumer of this instance's large result that has not started, and the tasks for which that still waits.
+    Empty: the result is in no backlog."""
+    if producer not in fold.held:
+        return []
+    unstarted = (each for each in _row_consumers(fold, producer) if not _has_started(fold, each))
+    found: list[int] = []
+    for consumer in unstarted:
+        tasks = _with_awaited(fold, consumer, fold.mapped_of(producer))
+        if len(tasks) == 1:
+            return tasks
+        found = found or tasks
+    return found
+
+
+def waiting_bytes(fold: DagRun, producer: int, consumer: int) -> int:
+    """Those of the results of the producer's map for this consumer, which may be a group."""
+    mapped = fold.mapped_of(producer)
+    members = (parent for parent, _ in fold.parents(consumer) if fold.mapped_of(parent) == mapped)
+    return sum(fold.held[each].size_bytes for each in {producer, *members} if each in fold.held)
+
+
+def _row_consumers(fold: DagRun, producer: int) -> Iterator[int]:
+    """The instances that get its result, the last one first, and the maps that will have such instances."""
+    yield from reversed(fold.children(producer))
+    mapped = fold.mapped_of(producer)
+    for child in fold.children(mapped)[:_MAX_AWAITED]:
+        if not fold.is_split(child) and mapped in fold.followed(child):
+            yield child
+
+
+def _has_started(fold: DagRun, task: int) -> bool:
+    """A split only prepares the real consumers."""
+    is_split = fold.tasks.shapes[task].splits is not None
+    return fold.states[task].is_final or (task in fold.started_on and not is_split)
+
+
+def _with_awaited(fold: DagRun, consumer: int, mapped: int) -> list[int]:
+    """Empty: it may wait for an instance of `mapped`, or for a person."""
+    tasks = [consumer]
+    for task in tasks:
+        shape = fold.tasks.shapes[task]
+        if fold.mapped_of(task) == mapped or shape.wait_name or task in fold.calls.callers:
+            return []
+        awaited = [] if fold.is_open(task) else fold.awaited(task, _MAX_AWAITED)
+        if len(awaited) < fold.pending_count(task) or len(tasks) > _MAX_AWAITED:
+            return []
+        if any(_is_awaited_whole(fold, each, shape.follows) for each in awaited):
+            return []
+        tasks += [each for each in awaited if each not in tasks]
+    return tasks
+
+
+def _is_awaited_whole(fold: DagRun, task: int, follows: tuple[str, ...]) -> bool:
+    return fold.tasks.shapes[task].splits is not None and fold.tasks.names[task] not in follows
