@@ -28,7 +28,6 @@ from concurrent import futures
 from concurrent.futures import process
 from concurrent.futures.process import BrokenProcessPool
 from contextlib import ExitStack, suppress
-from itertools import islice
 from typing import Any, NoReturn, ParamSpec, TypeVar, overload
 
 from meshflow.client.client import Client
@@ -39,6 +38,7 @@ from meshflow.errors import PickleFailed
 from meshflow.packing.calls import RemoteTraceback
 from meshflow.pickling.initializer import InitializerFailed, initializing
 from meshflow.pickling.kept_value import ArgumentProxy
+from meshflow.session.calls.call_buffer import CallBuffer
 from meshflow.session.calls.calls import (
     CallOptions,
     Calls,
@@ -57,9 +57,6 @@ T = TypeVar("T")
 
 _LOG = logging.getLogger("concurrent.futures")
 """This logger belongs to Python. Users of executors look there for a failed initializer."""
-
-_PORTIONS = 8
-"""The number of portions in which a buffer of calls is filled again."""
 
 
 class CallBroke(CallFailed, BrokenProcessPool):
@@ -229,15 +226,9 @@ class Executor(futures.Executor):
 
         if buffersize is None:
             return _in_order(deque(submit(rows)), until)
-        waiting = deque(submit(islice(rows, buffersize)))
-        portion = 1 + buffersize // _PORTIONS  # Single calls cost more.
-
-        def refill() -> None:
-            if len(waiting) + portion <= buffersize + 1 and (more := list(islice(rows, portion))):
-                waiting.extend(submit(more))
-
+        buffer = CallBuffer(rows, submit, buffersize)
         # The iterator keeps this executor alive, because it must submit more.
-        return _in_order(waiting, until, refill)
+        return _in_order(buffer.futures, until, buffer.refill)
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """Accept no more calls, and close everything when all calls have ended. With `wait`, wait for this. With
@@ -426,10 +417,11 @@ def _in_order(
 ) -> Generator[T, None, None]:
     __tracebackhide__ = True  # As in `CallFuture.result`.
     try:
+        refill()
         while waiting:
-            refill()
             # In a function, so that nothing here keeps a reference to the returned result.
             yield _result(waiting.popleft(), until)
+            refill()
     except KeyboardInterrupt:
         cancel_all(waiting)
         raise

@@ -206,6 +206,21 @@ def test_closing_map_iterator_cancels_remaining_calls(client: Client, tmp_path: 
     assert len(list(tmp_path.iterdir())) < 10
 
 
+def test_map_with_buffersize_yields_results_of_a_slow_stream_before_the_buffer_is_full(client: Client) -> None:
+    read = []
+
+    def frames():
+        for number in itertools.count():
+            time.sleep(0.02)
+            read.append(number)
+            yield -number
+
+    with Executor(client=client) as executor:
+        results = executor.map(abs, frames(), buffersize=1000)
+        assert list(itertools.islice(results, 5)) == [0, 1, 2, 3, 4]
+        assert len(read) < 1000
+
+
 def test_map_with_buffersize_reads_infinite_input_lazily(client: Client) -> None:
     numbers = itertools.count()
     with Executor(client=client) as executor:

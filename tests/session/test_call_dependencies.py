@@ -171,8 +171,9 @@ def test_interrupting_result_iterator_cancels_calls(calls: Calls) -> None:
 
 
 def test_typed_options_match_call_options_fields() -> None:
-    *plain, last, _home, _environment, _explicit, retry_on = [field.name for field in fields(CallOptions)]
-    assert (list(Options.__annotations__), last) == ([*NeedOptions.__annotations__, *plain, retry_on], "resources")
+    *plain, last, _home, _environment, _explicit, retry_on, batch_size = [field.name for field in fields(CallOptions)]
+    typed = [*NeedOptions.__annotations__, *plain, retry_on, batch_size]
+    assert (list(Options.__annotations__), last) == (typed, "resources")
 
 
 @pytest.mark.parametrize(
