@@ -56,6 +56,7 @@ DAGS = {
     "notebook": {"main_dag": ["fit_task", "print_task"]},
     "parallel": {"main_dag": ["branch_task", "lane1_print_task", "lane2_print_task", "lane3_print_task", "t_join_me"]},
     "parameters": {"main_dag": ["print_filepath_task", "print_iterations_task"]},
+    "predict": {"predict": ["load", "split", "score", "count"]},
     "queues": {"main_dag": ["print_task", "print_memory_task"]},
     "retries": {"main_dag": ["read_task", "archive_task", "alarm_task"]},
     "sequence": {"main_dag": ["task_1", "task_2", "task_3"]},

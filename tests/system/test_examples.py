@@ -242,6 +242,15 @@ def test_mapped(mesh: RealMesh) -> None:
     assert printed(handle) == ["Words in 0 chapters: [], at most 0"]
 
 
+def test_predict(mesh: RealMesh) -> None:
+    """Each text gets a result, and each process loads the model once."""
+    handle = run(mesh, "predict", texts=2000)
+    *loads, summary = printed(handle)
+    assert summary == "1000 of 2000 images are usable"
+    assert set(loads) == {"Loading the model"}
+    assert len(loads) < 32
+
+
 def test_cached(mesh: RealMesh) -> None:
     """What was computed in one run is not computed again in the next."""
     first = run(mesh, "cached", fields=2)
