@@ -27,6 +27,7 @@ LONG_QUESTIONS = (
     "waiting_orders",
     "shared_limit",
     "million",
+    "models",
     "page",
     "real_work",
     "replicas",
