@@ -277,6 +277,8 @@ class Tasks:
         self._processes[job.attempt] = process = _Process(job, program, execution)
         process.read_arguments()
         self._check_room(job)
+        if job.needs.devices:
+            wait_s += self._load_model(job)
         is_doomed = self._life.error or self._life.is_hanging
         self._later(
             _KILL_S if is_doomed else wait_s + program.duration_s * self._life.slowness, process, self._continue
@@ -285,6 +287,16 @@ class Tasks:
             self._later(_LONG_LARGE_S if chain.job.expects_large else _LONG_S, process, self._on_slow_task)
         if job.timeout_s is not None:
             self._later(job.timeout_s, process, lambda process: self._end(process, Outcome(Cause.TIMEOUT, "timed out")))
+
+    def _load_model(self, job: SingleJob) -> float:
+        """The seconds that a job needs for this; 0: its process has the model."""
+        process = workflow_of(job.attempt.run), job.needs.cpus, job.needs.devices
+        devices = [(self._core.id, device) for device in job.needs.devices]
+        if all(self._world.device_processes.get(device) == process for device in devices):
+            return 0.0
+        self._world.device_processes.update(dict.fromkeys(devices, process))
+        self._world.load_count += 1
+        return self._world.load_s
 
     def _check_room(self, job: SingleJob) -> None:
         """The processes, with that of this job, have no more than the node. Those that send requests may have lent

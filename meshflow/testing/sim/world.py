@@ -83,6 +83,11 @@ class World:
         self.copy_s = 0.002
         """The seconds in which a node copies a large value from another. It copies one after the other."""
         self.copy_count = 0
+        self.load_s = 0.0
+        """The seconds in which a new process on a GPU loads its model."""
+        self.load_count = 0
+        self.device_processes: dict[tuple[NodeId, str], object] = {}
+        """For each GPU of each node, what the jobs of its process have in common."""
         self.contents: dict[str, bytes] = {}
         """The contents of all large values that have ever been created, for the checks."""
         self.dead_hosts: dict[NodeId, None] = {}
