@@ -366,8 +366,8 @@ class Node:
                     self._callers.add(sender, now)
                 if is_caller or self._is_member(sender):
                     self.bookings.wanted(sender, wants, now)
-            case Booked(needs=needs):
-                self._runs.dispatcher.with_needs.booked(sender, needs)
+            case Booked(needs=needs, runs=runs):
+                self._runs.dispatcher.with_needs.booked(sender, needs, runs)
             case PermitsWanted() | PermitsGranted():
                 self.limits.handle(sender, message, now)
             case _:

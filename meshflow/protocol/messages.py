@@ -33,6 +33,7 @@ from meshflow.protocol.jobs import Job
 from meshflow.protocol.key_messages import AskKeys, KeysHeld, UseKeys
 from meshflow.protocol.keyspace_messages import AskToSave, KeyspaceMessage, Piece
 from meshflow.protocol.member import Member, Status
+from meshflow.protocol.needs import WaitingRun
 from meshflow.protocol.outcomes import OutcomeFacts
 from meshflow.protocol.permits import PermitsGranted, PermitsWanted
 from meshflow.protocol.records import Links, RowInputs, State, TaskEnded, Temporary, Usage, Value
@@ -164,6 +165,10 @@ class Want(Struct, tag=50):
     """The number of other wants of the same run that go first, because their tasks have a longer way to its end."""
     user: str = ""
     """The account whose job is next; empty: unknown."""
+    run_count: int = 0
+    """For jobs that need GPUs, the number of their runs; 0: unknown."""
+    runs: tuple[WaitingRun, ...] = ()
+    """Those of these runs that have lately had GPUs of the node, and for which it may ask in `Booked`."""
 
 
 class Wanted(Struct, tag=35):
@@ -179,6 +184,8 @@ class Booked(Struct, tag=36):
     """Node to owner: I have set aside these needs, each for one job. Answered by Work, and by Wanted."""
 
     needs: tuple[str, ...]
+    runs: tuple[RunId, ...] = ()
+    """For each of the needs, the run whose process has the GPUs, so that its job should come; empty: any."""
 
 
 class Work(Struct, tag=9):

@@ -26,6 +26,14 @@ class Unit(NamedTuple):
     number: int
 
 
+class WaitingRun(NamedTuple):
+    """A dag run, or the calls of a client, whose jobs wait for GPUs."""
+
+    run: RunId
+    user: str
+    priority: int
+
+
 class Needs(Struct):
     """The resources of one attempt; 0: not declared. The node fills the last three fields, which never leave it.
 

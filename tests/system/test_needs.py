@@ -24,7 +24,7 @@ from meshflow.models import Dag
 from meshflow.tasks import BashTask
 
 dag = Dag("main")
-dag.define({BashTask("bash", 'test "$CUDA_VISIBLE_DEVICES" = x && echo own', env={}, gpus=1): None})
+dag.define({BashTask("bash", '[[ $CUDA_VISIBLE_DEVICES = [xy] ]] && echo own', env={}, gpus=1): None})
 """
 
 MAPPED = """

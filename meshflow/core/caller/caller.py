@@ -51,6 +51,7 @@ from meshflow.protocol.messages import (
     Reports,
     ReportsAck,
     Returned,
+    Want,
     Wanted,
     Work,
 )
@@ -331,8 +332,8 @@ class Caller:
                     self._leases.shorten(sender)
             case FitAnswer():
                 self.fits.answered(sender, message, now)
-            case Booked(needs=needs):
-                self._dispatcher.with_needs.booked(sender, needs)
+            case Booked(needs=needs, runs=runs):
+                self._dispatcher.with_needs.booked(sender, needs, runs)
             case Reports(granted=granted, received=received):
                 self._demand(sender, granted, received, now)
                 return self._reports(sender, message, now)
@@ -522,9 +523,13 @@ class Caller:
         if self._dispatcher.with_needs.is_active:
             for to, wants in self._dispatcher.with_needs.wants(now):
                 self._seen.setdefault(to, 0)
-                own = tuple([replace(want, user=self._settings.account) for want in wants])
+                own = tuple([self._with_account(want) for want in wants])
                 effects.append(Send(to, Wanted(own, is_caller=True)))
         return effects
+
+    def _with_account(self, want: Want) -> Want:
+        user = self._settings.account
+        return replace(want, user=user, runs=tuple([each._replace(user=user) for each in want.runs]))
 
     def deadline(self) -> float:
         """When `flush` is next due without any input."""

@@ -13,6 +13,8 @@ Invariants:
 3. The work for a job does not grow with the number of jobs, or of the lines of a kind.
 4. A node gets no job while plain ones wait that it could run, and that go first. Those of another user take turns.
 5. The lines of a run go by the ranks of their next jobs. A line does not hold against those that rightly pass it.
+6. A node that keeps GPUs for a run gets a job of this run out of turn (`core/worker/device_turns.py`), unless its user
+   has jobs with the same needs and a higher priority.
 """
 
 import math
@@ -29,7 +31,7 @@ from meshflow.ids import NodeId, RunId
 from meshflow.protocol.job_adapter import read_needs, write_needs
 from meshflow.protocol.member import Member
 from meshflow.protocol.messages import Want
-from meshflow.protocol.needs import NO_NEEDS, Needs
+from meshflow.protocol.needs import NO_NEEDS, Needs, WaitingRun
 from meshflow.protocol.resources import CPUS, DURATION, MAX_AMOUNT, MEMORY, Amounts, amounts_of, pools_of, total_of
 from meshflow.protocol.structs import Struct, field, replace
 
@@ -42,6 +44,11 @@ _FIRST_PAUSE_S, _REPEAT_S = 0.002, 1.0
 
 _MIN_TOLD, _MAX_TOLD = 16, 256
 """The number of nodes that are told of a kind in one round."""
+
+_MAX_DEVICE_RUNS = 32
+"""The number of runs that are remembered to have had the GPUs of a node."""
+
+_ANY_RUN = RunId("")
 
 
 class Order(NamedTuple):
@@ -88,7 +95,9 @@ class NeedsQueue:
         self._kinds: dict[tuple[object, ...], OrderedDict[_Line, None]] = {}
         """The lines that fit a node."""
         self._places: dict[RunId, dict[int, _Line]] = {}
-        self._bookings: dict[NodeId, list[Needs]] = {}
+        self._bookings: dict[NodeId, list[tuple[Needs, RunId]]] = {}
+        self._device_runs: dict[NodeId, dict[RunId, None]] = {}
+        """The dag runs whose jobs have lately got GPUs of each node. The latest is the last."""
         self._last_sent: dict[NodeId, tuple[object, float]] = {}
         """What each node was told last, and when."""
         self._owed: dict[NodeId, None] = {}
@@ -130,6 +139,7 @@ class NeedsQueue:
     def set_members(self, members: Sequence[Member]) -> None:
         """Update the living members."""
         self._members, self._by_id, self._fitting = members, None, {}
+        self._device_runs = {node: runs for node, runs in self._device_runs.items() if node in self._nodes}
         if self.is_active:
             self._last_sent = {node: sent for node, sent in self._last_sent.items() if node in self._nodes}
             self._deferred = {node: lines for node, lines in self._deferred.items() if node in self._nodes}
@@ -226,10 +236,11 @@ class NeedsQueue:
 
     # --- nodes ---
 
-    def booked(self, node: NodeId, needs: Sequence[str]) -> None:
+    def booked(self, node: NodeId, needs: Sequence[str], runs: Sequence[RunId] = ()) -> None:
         """A node has set aside what these jobs need, as its `Booked` says."""
         if node in self._nodes:
-            self._bookings.setdefault(node, []).extend(map(read_needs, needs))
+            asked = runs if len(runs) == len(needs) else [_ANY_RUN] * len(needs)
+            self._bookings.setdefault(node, []).extend(zip(map(read_needs, needs), asked, strict=True))
             self.is_active = True
 
     def assign(self, now: float) -> Iterator[tuple[NodeId, Needs, list[Waiting]]]:
@@ -238,17 +249,36 @@ class NeedsQueue:
         for node, booked in bookings.items():
             self._owed[node] = None  # So it learns which of its bookings were not needed.
             jobs: dict[Needs, list[Waiting]] = {}
-            for needs in booked:
-                if (job := self._pop(node, needs, now)) is not None:
+            for needs, run in booked:
+                if (job := self._pop(node, needs, run, now)) is not None:
                     jobs.setdefault(needs, []).append(job)
+                    if needs.gpus:
+                        self._note_device_run(node, job.run)
             yield from ((node, needs, given) for needs, given in jobs.items())
 
-    def _pop(self, node: NodeId, needs: Needs, now: float) -> Waiting | None:
+    def _note_device_run(self, node: NodeId, run: RunId) -> None:
+        runs = self._device_runs.setdefault(node, {})
+        runs.pop(run, None)
+        runs[run] = None
+        if len(runs) > _MAX_DEVICE_RUNS:
+            del runs[next(iter(runs))]
+
+    def _lines_out_of_turn(self, run: RunId, lines: Sequence[_Line], node: NodeId) -> list[_Line]:
+        """Those of these lines with equal needs from which a node may ask for a job of a run (invariant 6)."""
+        own = [line for line in lines if run in line.jobs.runs]
+        if not own:
+            return []
+        user = self._shares.user_of(run)
+        highest = max(line.priority for line in lines if user in line.jobs.user_priorities)
+        return [line for line in own if line.priority == highest and self._precedence(line, node) >= 0]
+
+    def _pop(self, node: NodeId, needs: Needs, run: RunId, now: float) -> Waiting | None:
         while lines := [line for line in self._lines.get(needs, {}).values() if node in line.nodes]:
-            line = min(lines, key=lambda line: (line.jobs.precedence, line.since))
+            asked = self._lines_out_of_turn(run, lines, node) if run else []
+            line = min(asked or lines, key=lambda line: (line.jobs.precedence, line.since))
             if self._precedence(line, node) < 0:
                 return None
-            (job,) = line.jobs.pop_for((node,), now)
+            job = line.jobs.pop_of(run, node, now) if asked else line.jobs.pop_for((node,), now)[0]
             places = self._ranked.get(node, {})
             behind = [each for each, place in places.items() if place > places.get(line, place) and len(each.jobs)]
             for each in (line, *(each for each in behind if each.jobs.next_run == job.run)):  # invariant 5
@@ -346,7 +376,18 @@ class NeedsQueue:
                     places[line],
                     user,
                 )
+                if needs.gpus:
+                    wants[needs] = self._with_runs(wants[needs], needs, member.id)
         return tuple(wants.values())
+
+    def _with_runs(self, want: Want, needs: Needs, node: NodeId) -> Want:
+        lines = [line for line in self._lines[needs].values() if node in line.nodes]
+        runs = [
+            WaitingRun(run, self._shares.user_of(run), line.priority)
+            for run in self._device_runs.get(node, ())
+            for line in self._lines_out_of_turn(run, lines, node)
+        ]
+        return replace(want, run_count=sum(len(line.jobs.runs) for line in lines), runs=tuple(runs))
 
     def _places_of(self, lines: Sequence[_Line], node: NodeId) -> dict[_Line, int]:
         """For each line, the number of those whose next jobs are of the same run, and have a higher rank."""

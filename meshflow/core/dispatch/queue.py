@@ -10,7 +10,7 @@ A slot waits for the home of a job only if no jobs of other runs or priorities w
 
 import math
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import NamedTuple, TypeVar
 
 from meshflow.core.dispatch.fair_share import Account, FairShare
@@ -106,6 +106,11 @@ class JobQueue:
     def counts(self) -> dict[RunId, int]:
         """The number of jobs of each dag run that has some."""
         return {run: sum(map(len, lines.values())) for run, lines in self._lines.items()}
+
+    @property
+    def runs(self) -> Collection[RunId]:
+        """The dag runs that have jobs."""
+        return self._lines.keys()
 
     def next_line(self) -> RunQueue:
         """The jobs of the dag run whose turn it is. The queue must not be empty."""
@@ -242,6 +247,16 @@ class JobQueue:
             self._shares.charge(line.run, self._name, len(tasks))
             jobs += waiting(line.run, tasks)
         return jobs
+
+    def pop_of(self, run: RunId, taker: NodeId, now: float) -> Waiting:
+        """The next job of a dag run that has some, even if it is the turn of another."""
+        lines = self._lines[run]
+        line = lines[max(lines)]
+        before = len(line)
+        (task,) = line.take((taker,), now, None)
+        self._changed(line, before)
+        self._shares.charge(run, self._name, 1)
+        return Waiting(run, task)
 
     def _use_turn(self, line: RunQueue, now: float) -> int:
         """Returns into how many parts the free slots are divided, of which the line gets one. 0: the turn of a branch

@@ -15,6 +15,7 @@ Invariants:
 5. A job under a limit of the mesh is booked only with a permit, and is not accepted without a booking.
 6. A job lends its named resources to the tasks that it calls. The resources are free when these have ended too.
 7. A job gets only units that no `meshflow run` or other node of the host is using.
+8. GPUs that are kept for a process (`device_turns.py`) are booked only for its run, even if another want holds.
 """
 
 import math
@@ -23,11 +24,12 @@ from collections.abc import Container, Iterable, Sequence
 
 from meshflow.core.limits.instruments import Instruments
 from meshflow.core.limits.permits import Permits
-from meshflow.ids import NodeId
+from meshflow.core.worker.device_turns import DeviceTurns, DeviceWant, KeptDevices, Tenant
+from meshflow.ids import NodeId, RunId
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.job_adapter import read_needs
-from meshflow.protocol.messages import Want
-from meshflow.protocol.needs import Loan, Needs, Unit
+from meshflow.protocol.messages import Booked, Want
+from meshflow.protocol.needs import Loan, Needs, Unit, WaitingRun
 from meshflow.protocol.permits import Places
 from meshflow.protocol.resources import CPUS, DURATION, GPUS, MAX_AMOUNT, MEMORY, lacking, to_text
 from meshflow.protocol.structs import Struct, field, replace
@@ -96,6 +98,8 @@ class _Booking(Struct):
     """For each of its units, the number of its callers that have the unit too."""
     token: str | None = None
     """The result of `Bookings.token`, once the job has made a call."""
+    asked: WaitingRun | None = None
+    """The run for which its `devices` were kept; None: any job may come, and gets its devices then."""
 
 
 class Bookings:
@@ -121,6 +125,8 @@ class Bookings:
         self.instruments = Instruments()
         self._served_at: dict[str, float] = {}
         """When each user has last got a booking."""
+        self._turns = DeviceTurns()
+        self._kept: list[KeptDevices] = []
 
     @property
     def jobs(self) -> dict[Attempt, Needs]:
@@ -153,6 +159,12 @@ class Bookings:
         job = self._jobs.get(attempt)
         return self.permits.use(job.permit, settle_s, now) if job and job.permit else 0.0
 
+    def note_duration(self, attempt: Attempt, took_s: float, now: float) -> None:
+        """An attempt has ended, after this time in its process."""
+        job = self._jobs.get(attempt)
+        if job is not None and job.devices:
+            self._turns.note_duration(job.devices, took_s, now)
+
     @property
     def memory_bytes(self) -> int:
         """The memory of the jobs here."""
@@ -184,8 +196,12 @@ class Bookings:
         units = self._choose_units(attempt, amounts) if lent else {}
         if units is None:
             return None
+        asked = None
         if booked := self._booked.get((owner, needs)):
-            permit, user = booked[0].permit, booked.pop(0).user
+            booking = booked.pop(_place_for(attempt.run, booked))
+            permit = booking.permit
+            user = booking.user
+            asked = booking.asked
             self.kept_slots -= 1
         elif places or lacking(amounts, _minus(self._free(now), self._held) | {CPUS: free_slots}):
             return None
@@ -193,8 +209,7 @@ class Bookings:
             self.kept_slots += amounts[CPUS] - 1
         if (want := self._wants.get((owner, needs))) is not None:
             want.count -= 1
-        used = [device for job in self._jobs.values() for device in job.devices]
-        devices = tuple([device for device in self.capacity.devices if device not in used][: amounts.get(GPUS, 0)])
+        devices = self._give_devices(attempt.run, needs, want, asked, now) if needs.gpus else ()
         depths = {unit: self._depth(unit) for own in units.values() for unit in own}
         for unit, depth in depths.items():
             self.instruments.assign(attempt, unit, depth)
@@ -207,6 +222,49 @@ class Bookings:
             units=tuple(depths),
             period_s=self.permits.period_s(places),
         )
+
+    def _give_devices(
+        self, run: RunId, needs: Needs, want: _Want | None, asked: WaitingRun | None, now: float
+    ) -> tuple[str, ...]:
+        tenant = Tenant.of(run, needs)
+        used = [device for job in self._jobs.values() for device in job.devices]
+        free = [device for device in self.capacity.devices if device not in used]
+        kept = [device for each in self._kept for device in each.devices] + self._booked_devices
+        devices = self._turns.choose(tenant, free, kept, now)
+        if asked is None and want is not None and want.want.run_count:
+            asked = WaitingRun(run, want.want.user, want.want.priority)
+        self._turns.job_began(tenant, devices, asked)
+        return devices
+
+    @property
+    def _booked_devices(self) -> list[str]:
+        return [device for booked in self._booked.values() for each in booked for device in each.devices]
+
+    def _keep_devices(self, free_count: int, now: float) -> int:
+        """Decide which devices are kept (invariant 8), among as many as are not booked. Returns their number."""
+        self._kept = []
+        if free_count <= 0:
+            return 0
+        wants = [
+            DeviceWant(each.owner, each.needs, each.want)
+            for key, each in sorted(self._wants.items(), key=lambda item: _order(item[1]))
+            if each.needs.gpus and each.count > len(self._booked.get(key, ()))
+        ]
+        taken = [device for job in self._jobs.values() for device in job.devices] + self._booked_devices
+        free = [device for device in self.capacity.devices if device not in taken]
+        count = 0
+        for kept in self._turns.kept(wants, free, now):
+            if count + len(kept.devices) <= free_count:
+                self._kept.append(kept)
+                count += len(kept.devices)
+        return count
+
+    def _kept_devices_for(self, each: _Want) -> KeptDevices | None:
+        """None: no devices are kept for one of its runs."""
+        for kept in self._kept:
+            if kept.wanted_by and (kept.wanted_by.owner, kept.wanted_by.needs) == (each.owner, each.needs):
+                return kept
+        return None
 
     def _acquire_units(self, needs: Needs) -> bool:
         """Whether this node can have the units for a further booking (invariant 7)."""
@@ -267,6 +325,7 @@ class Bookings:
         lent = [job.needs | {CPUS: 0} for attempt, job in self._jobs.items() if attempt in lending]
         reachable = _minus(self._total(now), *lent)
         self._held, self.lacks_slots = {}, False
+        free[GPUS] -= self._keep_devices(free[GPUS], now)
         new: dict[NodeId, list[str]] = {}
         held_slots = 0
         wants = self._in_order(self._wants.values(), lending)
@@ -276,11 +335,15 @@ class Bookings:
             needs = self._amounts(each.needs)
             if each.count <= len(self._booked.get(key, ())):
                 continue
-            want, missing = each.want, lacking(needs, free)
+            want = each.want
+            if kept := self._kept_devices_for(each):
+                want = replace(want, user=kept.waiting.user, priority=kept.waiting.priority)
+                del needs[GPUS]  # They are not among the free ones.
+            missing = lacking(needs, free)
             rival_priority = want.priority if plain_priority is None else plain_priority
             if any(user != want.user for user in plain_users):
                 want, rival_priority = replace(want, precedence=min(0, want.precedence)), want.priority
-            holds = (want.holds or want.priority > min(lowest[want.user], rival_priority)) and not self._held
+            holds = (want.holds or want.priority > min(lowest[each.want.user], rival_priority)) and not self._held
             has_turn = self._has_turn(want, used, needs[CPUS]) if plain_waits else want.precedence >= 0
             # An owner refuses bookings for a job that it defers. `plain_priority` may be older than that decision.
             if want.priority != rival_priority and each.owner not in clients and want.precedence >= 0:
@@ -294,12 +357,10 @@ class Bookings:
                 if self.permits.request(places, count, now):
                     free, self.kept_slots, self.lacks_slots = _minus(free, needs), self.kept_slots + needs[CPUS], True
             elif has_turn and not missing:
-                booking = _Booking(needs, now + _BOOKING_S, permit=permit, user=want.user)
-                self._booked.setdefault(key, []).append(booking)
+                self._add_booking(each, want.user, permit, kept, now)
                 new.setdefault(each.owner, []).append(each.want.needs)
                 free, used, self.kept_slots = _minus(free, needs), used + needs[CPUS], self.kept_slots + needs[CPUS]
                 each.since, each.want, self.was_last = now, replace(each.want, holds=False), True
-                self._served_at[want.user] = now
                 wants[at + 1 :] = self._in_order([*wants[at + 1 :], each], lending)
             elif holds and not lacking(needs, reachable):
                 self._held = _kept_for(needs, missing)
@@ -311,6 +372,21 @@ class Bookings:
         if self.permits:
             self._return_permits(now)
         return new
+
+    def _add_booking(self, each: _Want, user: str, permit: int, kept: KeptDevices | None, now: float) -> None:
+        booking = _Booking(self._amounts(each.needs), now + _BOOKING_S, permit=permit, user=user)
+        if kept:
+            booking = replace(booking, devices=kept.devices, asked=kept.waiting)
+            self._kept.remove(kept)
+        self._booked.setdefault((each.owner, each.needs), []).append(booking)
+        self._served_at[user] = now
+
+    def message(self, owner: NodeId, needs: Sequence[str]) -> Booked:
+        """What an owner is told of the bookings that the last `book` has returned for it."""
+        left = {text: self._booked[owner, read_needs(text)][-count:] for text, count in Counter(needs).items()}
+        bookings = [left[text].pop(0) for text in needs]
+        runs = [each.asked.run if each.asked else RunId("") for each in bookings]
+        return Booked(tuple(needs), tuple(runs) if any(runs) else ())
 
     def _keep_slots(self, held_slots: int, idle_slots: int, lending: Container[Attempt]) -> None:
         """For the want that holds."""
@@ -374,15 +450,24 @@ class Bookings:
                 self._jobs[attempt] = replace(job, has_ended=True)
             else:
                 del self._jobs[attempt]
+                if job.devices:
+                    self._turns.job_left(job.devices, now)
 
     def deadline(self) -> float:
         """The next time at which something lapses."""
         booked = [each.lapses_at for booked in self._booked.values() for each in booked]
-        return min([self.permits.deadline(), *booked, *(want.lapses_at for want in self._wants.values())])
+        kept = [each.until for each in self._kept]
+        return min([self.permits.deadline(), *booked, *kept, *(want.lapses_at for want in self._wants.values())])
 
 
 def _order(each: _Want) -> tuple[int, bool, int, int, float]:
     return -each.want.priority, not each.want.holds, -each.want.precedence, each.want.place, each.since
+
+
+def _place_for(run: RunId, booked: Sequence[_Booking]) -> int:
+    """The index of the booking that a job of this run uses: one for this run, or else one for any."""
+    runs = [each.asked.run if each.asked else None for each in booked]
+    return next((runs.index(each) for each in (run, None) if each in runs), 0)
 
 
 def _first(count: int, units: Iterable[Unit]) -> list[Unit]:

@@ -42,7 +42,6 @@ from meshflow.protocol.effects import AnswerTask, Effect, FetchBlobs, Kill, Noti
 from meshflow.protocol.job_adapter import write_needs
 from meshflow.protocol.jobs import ChainJob, DagJob, Job, LeaseJob, PackJob, TaskJob
 from meshflow.protocol.messages import (
-    Booked,
     Completed,
     Demand,
     Finished,
@@ -350,6 +349,8 @@ class Worker:
         self._signals.ended(*attempts)
         self.done_count += len(ended)
         self._ended_at, self._share = now, share
+        if self.bookings.is_active:
+            self.bookings.note_duration(attempts[0], own_s, now)
         turn_s = (now - ended[0].since) / ended[0].turn
         if isinstance(job := ended[0].job, ChainJob):  # Its tasks take one unit of credit together.
             own_s *= 1 + len(job.more)
@@ -466,7 +467,7 @@ class Worker:
         booked = self.bookings.book(self._held, self._signals.lending, idle_slots, plain_waits, now, *rivals)
         if self._credit.is_wanted and self._slots > len(self._held):
             self._plain_until = now + _PLAIN_TURN_S
-        return [Send(owner, Booked(tuple(needs))) for owner, needs in booked.items()]
+        return [Send(owner, self.bookings.message(owner, needs)) for owner, needs in booked.items()]
 
     def _probe_callers(self, now: float) -> list[Effect]:
         effects: list[Effect] = []
