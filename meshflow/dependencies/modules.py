@@ -16,7 +16,7 @@ from importlib.machinery import EXTENSION_SUFFIXES
 from types import CodeType
 from typing import NamedTuple
 
-from meshflow.dependencies import states
+from meshflow.dependencies import model_parts, states
 from meshflow.dependencies.check import ON_DISK, first_change, own_view
 from meshflow.dependencies.literals import script_globals
 from meshflow.dependencies.paths import CodeVersion, dependency_name, module_at
@@ -287,7 +287,18 @@ def _named_files(task: EndedTask, texts: Callable[[], list[str]]) -> list[Depend
     compiled code is not observed, and neither are the inputs in a step's working folder."""
     files = [*(each for each in task.stacks if each.kind is Kind.READ), *task.inputs]
     names = {os.path.basename(text.rstrip("/")) for text in texts()} - {""} if files else set()
-    return [each for each in files if not names.isdisjoint(_names_of(each))]
+    named = [each for each in files if not names.isdisjoint(_names_of(each))]
+    for model in [each for each in named if each.name.endswith(model_parts.SUFFIXES)]:
+        named += _parts_among(files, model)
+    return named
+
+
+def _parts_among(files: Sequence[Dependency], model: Dependency) -> list[Dependency]:
+    """The inputs of a step are gone by now, so their names decide."""
+    if model.kind is Kind.INPUT:
+        return [each for each in files if each.name.startswith(model.name.rpartition(".")[0])]
+    parts = {*map(dependency_name, model_parts.parts_of(CodeVersion.active().path_of(model.name)))}
+    return [each for each in files if each.name in parts]
 
 
 def _names_of(file: Dependency) -> list[str]:

@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import islice, takewhile
 from typing import NamedTuple
 
-from meshflow.dependencies import commands, states
+from meshflow.dependencies import commands, model_parts, states
 from meshflow.dependencies.deferred_paths import DeferredPaths
 from meshflow.dependencies.named_files import NamedFiles, is_file
 from meshflow.dependencies.paths import CodeVersion, absolute_path, dependency_name, with_parents
@@ -182,6 +182,8 @@ class Recording:
             self._referenced[path] = None if found is None else found.st_ino
             self.start_write_count()
             self.add(Kind.READ, path, REFERENCED)
+            for part in model_parts.parts_of(path) if path.endswith(model_parts.SUFFIXES) else ():
+                self.add_reference(part)
 
     def add_missing(self, path: str) -> None:
         """A library gets a path without a file. If there is still none at the end, its absence counts."""

@@ -313,3 +313,33 @@ def test_a_new_revision_of_a_named_model_counts_as_an_upgrade(calm: RealMesh, tm
     results, messages = output_of(calm, tmp_path, program)
     assert results == [[2, 20, 200, 2000], [2, 15], [3, 30, 300, 3000]]
     assert f"kept results were made with lab/cells {'a' * 12} (now {'b' * 12})" in messages
+
+
+@pytest.mark.parametrize(
+    ("model", "graph", "weights"),
+    [("net.onnx", b"\x08\x08j\x14\n\x08location\x12\x08gains.nc", "gains.nc"), ("net.xml", b"<net/>", "net.bin")],
+    ids=["onnx", "openvino"],
+)
+def test_new_weights_beside_an_unchanged_graph_count(calm: RealMesh, tmp_path: Path, model, graph, weights) -> None:
+    pytest.importorskip("netCDF4")
+    program = f"""
+        import ctypes, functools, json, os, pathlib, meshflow, netCDF4
+        @functools.cache
+        def model(path="models/{model}"):  # Like a runtime, it finds the weights unobserved.
+            netCDF4.getlibversion()
+            file = ctypes.pythonapi.open(bytes.fromhex("{f"models/{weights}".encode().hex()}"), os.O_RDONLY)
+            return int(os.read(file, 1))
+        @meshflow.task
+        def score(row):
+            return model() * row
+        @meshflow.workflow(cache=True, warm=True)
+        def predict():
+            return score.map([1, 10, 100, 1000])
+        if __name__ == "__main__":
+            print(json.dumps(meshflow.Client().submit(predict).result()))
+    """
+    (tmp_path / "models").mkdir()
+    (tmp_path / "models" / model).write_bytes(graph)
+    for gain in (2, 3):
+        (tmp_path / "models" / weights).write_text(str(gain))
+        assert output_of(calm, tmp_path, program)[0] == [gain, 10 * gain, 100 * gain, 1000 * gain]
