@@ -338,6 +338,8 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
                 content = {name: value for name, value in vars(obj).items() if name not in _NOT_SHIPPED}
                 return (ModuleType, (obj.__name__,), content)
             sent_modules.add(obj.__name__)
+        if isinstance(obj, type) and obj.__module__ == "builtins" and (found := reducers.reduce_unnamed_class(obj)):
+            return found
         if isinstance(obj, type) and lacks_id(obj):
             guard_classes()
             class_states.local_classes.add(obj)

@@ -14,7 +14,7 @@ from types import FunctionType, ModuleType
 from typing import Any, NewType
 
 from meshflow.interpreter import annotations, user_code
-from meshflow.interpreter.loaded_modules import variable
+from meshflow.interpreter.loaded_modules import file_of, is_installed, variable
 from meshflow.moved import stored_as
 from meshflow.system.node_paths import source_name
 
@@ -156,6 +156,21 @@ def reduce_module(module: ModuleType) -> tuple[Any, ...] | None:
         return getattr, (sys.modules[parent], last)
     return None
 
+
+def reduce_unnamed_class(kind: type) -> tuple[Any, ...] | None:
+    """Pickles a compiled class that claims to be built in, like `safetensors.safe_open`, as an attribute of the module
+    that has it. By value, it would lose its methods. None: it is no such class."""
+    name = kind.__name__
+    if kind.__module__ != "builtins" or not kind.__flags__ & _HEAP_TYPE or "__dict__" in vars(kind):
+        return None
+    holders = [title for title, module in [*sys.modules.items()] if variable(module, name) is kind]
+    installed = [title for title in holders if is_installed(file_of(sys.modules[title]) or "")]
+    if not installed or "builtins" in holders:
+        return None
+    return getattr, (sys.modules[min(installed, key=lambda title: (len(title), title))], name)
+
+
+_HEAP_TYPE = 1 << 9
 
 _GENERATORS = {"Random": ("random", "_inst"), "RandomState": ("numpy.random.mtrand", "_rand")}
 """The generators behind `random.random` and `numpy.random.normal`, by the names of their classes."""

@@ -1,8 +1,13 @@
 """What a program defines goes to another process and comes back, also what cloudpickle alone does not bring there."""
 
+import importlib
 import subprocess
 import sys
 from pathlib import Path
+
+import pytest
+
+from meshflow.pickling import pickler
 
 PROGRAM = '''
 import dataclasses, enum, functools, msgspec, subprocess, sys, typing
@@ -88,3 +93,12 @@ def test_script_definitions_round_trip_through_another_process(tmp_path: Path) -
     script.write_text(PROGRAM)
     ended = subprocess.run([sys.executable, script], capture_output=True, text=True, env={"PYTHONPATH": "."})
     assert ended.returncode == 0, ended.stderr
+
+
+def test_a_compiled_class_without_a_module_keeps_its_methods() -> None:
+    pytest.importorskip("polars")
+    kind = importlib.import_module("polars._plr").PySeries
+    assert kind.__module__ == "builtins"
+    code = "import pickle, sys; print(type(pickle.load(sys.stdin.buffer).len).__name__)"
+    output = subprocess.check_output([sys.executable, "-c", code], input=pickler.dumps(kind))
+    assert output == b"method_descriptor\n"
