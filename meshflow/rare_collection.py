@@ -53,6 +53,11 @@ class RareCollection(ContextDecorator):
             gc.freeze()
 
 
+def reports_leaks() -> bool:
+    """Whether a compiled package would list the objects that `settle` excludes as leaks, at the end of the process."""
+    return any(getattr(kind, "__module__", "") == "nanobind" for kind in type.__subclasses__(type))
+
+
 class Collector:
     """Collects garbage by time, for a process whose thresholds are so high that it would pile up for thousands of runs.
     This takes at most `_MAX_TIME_SHARE` of the time, however many objects there are."""

@@ -24,7 +24,7 @@ from meshflow.cli.base import command, has_connect_option, hint, load_config, me
 from meshflow.cli.plan import part_options, plan_options, show_plan
 from meshflow.cli.submission import load_submission
 from meshflow.errors import MeshflowError
-from meshflow.rare_collection import rarely_collected
+from meshflow.rare_collection import rarely_collected, reports_leaks
 from meshflow.session.history import NODE_NAME
 
 if TYPE_CHECKING:
@@ -185,7 +185,8 @@ def _start_node(
     from meshflow.client.resolver import queues_of
 
     mesh.start(config, [replace(plan, queues=queues_of(submission))])
-    if profile:  # At its end, Python would search the objects of the packages for garbage several times.
+    # At its end, Python would search the objects of the packages for garbage several times.
+    if profile and not reports_leaks():
         gc.collect()
         rarely_collected.settle()
     from meshflow.cli.foreground import private_client
