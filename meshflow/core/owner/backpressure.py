@@ -66,7 +66,7 @@ class Backpressure:
         """The held tasks that invariant 1 releases."""
         self._changed: dict[int, None] = {}
         """The maps whose windows may have room, or that may need a window."""
-        self._review(fold.held)
+        self._review([*fold.held, *fold.temporaries.makers.values()])
 
     @property
     def is_due(self) -> bool:
@@ -147,7 +147,8 @@ class Backpressure:
     def _may_throttle(self, mapped: int) -> bool:
         """It would save nothing if a task needs all results at once."""
         fold = self._fold
-        if any(mapped not in fold.followed(child) for child in fold.children(mapped)):
+        consumers = (child for child in fold.children(mapped) if not fold.tasks.shapes[child].is_remover)
+        if any(mapped not in fold.followed(child) for child in consumers):
             return False
         callers = [(each, fold.tasks.shapes[each]) for each in callers_of(fold.calls, mapped)]
         return not any(shape.limit or fold.needs.of(each, shape) != NO_NEEDS for each, shape in callers)  # invariant 3

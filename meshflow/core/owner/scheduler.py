@@ -104,7 +104,7 @@ class DagScheduler:
         self._retry_at: Deadlines[int] | None = None
         self._removals: Removals | None = None
         self._backpressure: Backpressure | None = None
-        """None until an instance has a large result."""
+        """None until an instance has a large result or temporary files."""
         self._barriers: deque[_Barrier] = deque()
 
     # --- entries ---
@@ -133,8 +133,8 @@ class DagScheduler:
                     self.hold_until_logged(self.fold.instances(task))  # invariant 3
                 if task in self.fold.held:
                     self._prioritize(order.memory_blockers(self.fold, task), entry.value.holder)
-                    if self._backpressure is None and self.fold.mapped_of(task) != task:
-                        self._watch_backlogs()
+                if self._backpressure is None and (entry.temporary is not None or task in self.fold.held):
+                    self._watch_backlogs(task)
             case TaskCalled():
                 self.limits = self.limits or Limits(self.fold)
                 self.hold_until_logged(range(len(states.codes), self.fold.total_count))  # invariant 3
@@ -151,10 +151,11 @@ class DagScheduler:
                 self._route(released, is_new=True)
         return step
 
-    def _watch_backlogs(self) -> None:
-        from meshflow.core.owner.backpressure import Backpressure  # Few runs need it.
+    def _watch_backlogs(self, producer: int) -> None:
+        if self.fold.mapped_of(producer) != producer:
+            from meshflow.core.owner.backpressure import Backpressure  # Few runs need it.
 
-        self._backpressure = Backpressure(self.fold, self._queueing.slot_count)
+            self._backpressure = Backpressure(self.fold, self._queueing.slot_count)
 
     def _has_ended(self, task: int) -> bool:
         return self.fold.states[task].is_final

@@ -1,4 +1,4 @@
-"""The large results of a map's instances that wait for the instances of a later map.
+"""The large results and temporary files of a map's instances that wait for the instances of a later map.
 
 Invariant: a result is in the backlog only if its consumer can start without any further instance of the same map. So a
 backlog shrinks even while the map is throttled (`core/owner/backpressure.py`). The results for an incomplete group, or
@@ -11,6 +11,9 @@ from meshflow.core.run.dagrun import DagRun
 
 _MAX_AWAITED = 16
 """The number of tasks for which a consumer may still wait."""
+
+_TEMPORARY_BYTES = 2**20
+"""What the temporary files of an instance count. The log does not have their sizes."""
 
 
 class Backlog:
@@ -28,10 +31,16 @@ class Backlog:
             self.sizes[producer] = size_bytes
 
 
+def result_bytes(fold: DagRun, task: int) -> int:
+    """The room that the result of a task takes until it is consumed."""
+    value = fold.held.get(task)
+    return (value.size_bytes if value else 0) + _TEMPORARY_BYTES * fold.temporaries.has_files(task)
+
+
 def tasks_until_consumed(fold: DagRun, producer: int) -> list[int]:
     """A consumer of this instance's large result that has not started, and the tasks for which that still waits.
     Empty: the result is in no backlog."""
-    if producer not in fold.held:
+    if not result_bytes(fold, producer):
         return []
     unstarted = (each for each in _row_consumers(fold, producer) if not _has_started(fold, each))
     found: list[int] = []
@@ -47,7 +56,7 @@ def waiting_bytes(fold: DagRun, producer: int, consumer: int) -> int:
     """Those of the results of the producer's map for this consumer, which may be a group."""
     mapped = fold.mapped_of(producer)
     members = (parent for parent, _ in fold.parents(consumer) if fold.mapped_of(parent) == mapped)
-    return sum(fold.held[each].size_bytes for each in {producer, *members} if each in fold.held)
+    return sum(result_bytes(fold, each) for each in {producer, *members})
 
 
 def _row_consumers(fold: DagRun, producer: int) -> Iterator[int]:
@@ -66,11 +75,11 @@ def _has_started(fold: DagRun, task: int) -> bool:
 
 
 def _with_awaited(fold: DagRun, consumer: int, mapped: int) -> list[int]:
-    """Empty: it may wait for an instance of `mapped`, or for a person."""
+    """Empty: it may wait for an instance of `mapped`, for a person, or for any later step."""
     tasks = [consumer]
     for task in tasks:
         shape = fold.tasks.shapes[task]
-        if fold.mapped_of(task) == mapped or shape.wait_name or task in fold.calls.callers:
+        if fold.mapped_of(task) == mapped or shape.wait_name or shape.is_remover or task in fold.calls.callers:
             return []
         awaited = [] if fold.is_open(task) else fold.awaited(task, _MAX_AWAITED)
         if len(awaited) < fold.pending_count(task) or len(tasks) > _MAX_AWAITED:

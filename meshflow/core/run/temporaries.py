@@ -31,6 +31,11 @@ class Temporaries:
         """Whether a task, or one of its instances, is kept without some of its outputs."""
         return bool(self._absent_counts.get(task))
 
+    def has_files(self, task: int) -> bool:
+        """Whether a task has completed with temporary outputs that were all there."""
+        made = self._made.get(task)
+        return made is not None and bool(made.names) and not made.absent
+
     def note_end(self, task: int, mapped: int, made: Temporary) -> None:
         """A maker has completed. `mapped` is its mapped task, or the task itself."""
         change = len(made.absent) - self._absent_counts.get(task, 0)

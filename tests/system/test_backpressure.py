@@ -1,0 +1,104 @@
+"""Real rows of a fast map wait for a slow one. `tests/sim/test_backpressure.py` has more shapes."""
+
+from itertools import accumulate
+
+import pytest
+
+import meshflow
+from tests.system.real_mesh import eventually
+
+pytestmark = pytest.mark.system
+
+ROWS = 80
+
+HEAD = """
+import ctypes, os, time
+from pathlib import Path
+from meshflow import task, workflow
+
+EVENTS = bytes(Path("../events").resolve()).hex()
+
+def note(sign):  # Unobserved, so that the tasks can be cached.
+    events = ctypes.pythonapi.open(bytes.fromhex(EVENTS), os.O_WRONLY | os.O_APPEND)
+    os.write(events, sign)
+    os.close(events)
+
+@task
+def decode(number):
+    note(b"+")
+    return bytes([number]) * 2**22
+
+@task(concurrency=1)
+def infer(batch):
+    time.sleep(0.03)
+    note(b"-")
+    return batch[0]
+
+@task(batch_size=2, concurrency=1)
+def infer_two(batches):
+    return [infer.function(batch) for batch in batches]
+"""
+
+FLOWS = {
+    "values": f"@workflow\ndef main():\n    return infer.map(decode.map(range({ROWS})))",
+    "cached": f"@workflow(cache=True)\ndef main():\n    return infer.map(decode.map(range({ROWS})))",
+    "slices": f"@workflow\ndef main():\n    return infer_two.map(decode.map(range({ROWS})))",
+    "called": (
+        f"@workflow\ndef inner():\n    return infer.map(decode.map(range({ROWS})))\n"
+        "@task\ndef caller():\n    return inner().result()\n"
+        "@workflow\ndef main():\n    return caller()"
+    ),
+}
+
+
+@pytest.fixture(scope="module")
+def client():
+    with meshflow.local(4) as client:
+        yield client
+
+
+@pytest.mark.parametrize("name", FLOWS)
+def test_few_results_wait_for_the_slow_map(client, tmp_path, monkeypatch, name):
+    project = tmp_path / "project"
+    project.mkdir()
+    monkeypatch.chdir(project)
+    (tmp_path / "events").touch()
+    (project / "flow.py").write_text(HEAD + FLOWS[name])
+    result = client.submit(project / "flow.py").result()
+    assert result == list(range(ROWS))
+    peak = max(accumulate(1 if sign == "+" else -1 for sign in (tmp_path / "events").read_text()))
+    assert peak <= ROWS // 2
+
+
+FILES = """
+import time
+from pathlib import Path
+from meshflow import task, temp, workflow
+
+@task(outputs=[temp("frames/$number.txt")], concurrency=2)
+def write(number):
+    Path(f"frames/{number}.txt").write_text(str(number))
+
+@task(inputs=["frames/$number.txt"], outputs=["labels/$number.txt"], concurrency=1)
+def label(number, signal_file):
+    while not Path(signal_file).exists():
+        time.sleep(0.05)
+    Path(f"labels/{number}.txt").write_text(Path(f"frames/{number}.txt").read_text())
+
+@workflow
+def main(signal_file: str):
+    label.map(write.map([{"number": number} for number in range(50)]), signal_file=signal_file)
+"""
+
+
+def test_temporary_files_throttle_their_step_and_explain_says_so(client, tmp_path, monkeypatch):
+    project = tmp_path / "project"
+    project.mkdir()
+    monkeypatch.chdir(project)
+    (project / "flow.py").write_text(FILES)
+    run = client.submit(project / "flow.py", {"signal_file": str(tmp_path / "go")})
+    eventually(lambda: "until a slower step has taken" in "".join(run.explain().lines()), "the map is throttled")
+    assert len([*project.glob("frames/*")]) <= 40
+    (tmp_path / "go").touch()
+    run.result()
+    assert [int((project / f"labels/{number}.txt").read_text()) for number in range(50)] == list(range(50))
