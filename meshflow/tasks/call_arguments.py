@@ -9,7 +9,7 @@ from meshflow.models.task import BaseTask
 from meshflow.models.wiring import Handle, PartOf, ValueOf, Wiring, map_leaves
 from meshflow.pickling.pickler import dump_parts
 from meshflow.pickling.run_data import MIN_BYTES
-from meshflow.tasks.mapping import as_list, max_rows, slice_size_of
+from meshflow.tasks.mapping import Mappable, as_list, max_rows, slice_size_of
 
 _ALWAYS_SENDABLE = (int, float, bool, str, type(None), ValueOf)
 
@@ -40,9 +40,20 @@ def wire_lists(
 
 
 def _whole_unless_aligned(wiring: Wiring, wired: Any, slice_size: int | None) -> Any:
-    """A map can only follow instances that have the same rows as its own. For a `PartOf`, it waits for all of them."""
-    is_aligned = type(wired) is not ValueOf or slice_size_of(wiring.task(wired.task)) == slice_size
-    return wired if is_aligned else PartOf(wired.task, ())
+    """A map can only follow instances that have the same rows as its own, or single rows of its slices. For a `PartOf`,
+    it waits for all of them."""
+    if type(wired) is not ValueOf:
+        return wired
+    parent = wiring.task(wired.task)
+    is_aligned = slice_size_of(parent) == slice_size
+    return wired if is_aligned or _has_single_rows(wiring, parent) else PartOf(wired.task, ())
+
+
+def _has_single_rows(wiring: Wiring, parent: BaseTask) -> bool:
+    """Whether it is the map of a function, and each of its instances gives one element of its result."""
+    if parent.splits is None or slice_size_of(parent) or not isinstance(parent, Mappable) or not parent._maps_function:
+        return False
+    return not any(each.skips_failed for each in _maps_up_to(wiring, parent.name))
 
 
 def check_pairing(wiring: Wiring, called: str, lists: Sequence[Any], slice_size: int | None = None) -> None:

@@ -2,13 +2,13 @@
 
 Invariants:
 1. An instance that completes has one result for each row of its slice.
-2. A map only follows one with the same `batch_size` (`call_arguments.py`). Its function gets the same arguments whether
-   it follows or not.
+2. A map only follows one with the same `batch_size`, or with none (`call_arguments.py`). Its function gets the same
+   arguments whether it follows or not.
 """
 
 from collections.abc import Mapping, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 from meshflow.errors import StopTask, UsageError
 from meshflow.models.action import Action
@@ -20,8 +20,17 @@ from meshflow.models.task_data import RETURNED, MultiTaskData, returned_by
 from meshflow.models.wiring import ValueOf
 from meshflow.packing.rows import Element
 from meshflow.pickling import random_streams
-from meshflow.tasks.foresight import RowsUnknown
+from meshflow.pickling.buffers import BorrowedValue
+from meshflow.protocol.graph import instance_name
+from meshflow.system.memory_file import MemoryFile
 from meshflow.tasks.mapping import ROW_COUNT_KEY, Mappable, Split, with_own_streams
+
+
+class RowRange(NamedTuple):
+    """In the row of a slice: the placeholder for the results of these instances of a map without slices."""
+
+    start: int
+    stop: int
 
 
 class Slicing(Mappable):
@@ -43,19 +52,43 @@ class Slicing(Mappable):
         return self._split(data, counts, {}).rows
 
     def _split(self, data: MultiTaskData, counts: Mapping[str, int], numbers: Mapping[str, Sequence[int]]) -> Split:
-        if any(ROW_COUNT_KEY not in data(parent) for parent in counts):
-            raise RowsUnknown
-        later = {parent: range(data(parent)[ROW_COUNT_KEY]) for parent in counts}
+        sliced = [parent for parent in counts if ROW_COUNT_KEY in data(parent)]
+        lengths = {**counts} | {parent: data(parent)[ROW_COUNT_KEY] for parent in sliced}
+        later = {parent: range(length) for parent, length in lengths.items()}
         lists = self._equal_lists(self._pop_parent_results(data) | later)
-        are_later = [isinstance(each, ValueOf) and each.task in later for each in self._lists]
+        parents = [each.task if isinstance(each, ValueOf) and each.task in later else "" for each in self._lists]
         with_streams = partial(with_own_streams, random_streams.UseCounter())
         rows = []
-        spans = []
+        places = []
         for place, parts in slices_of(lists, self._batch_size):
-            cells = (Element if is_later else part for is_later, part in zip(are_later, parts, strict=True))
+            single_rows = RowRange(place.rows.start, place.rows.stop)
+            waiting = {parent: Element if parent in sliced else single_rows for parent in later}
+            cells = (waiting.get(parent, part) for parent, part in zip(parents, parts, strict=True))
             rows.append(with_streams(tuple(cells)))
-            spans.append(place.span)
-        return Split(rows, {} if later else {"rows": spans}, row_count=len(lists[0]))
+            places.append(place)
+        if later and len(sliced) == len(later):
+            return Split(rows, {}, row_count=len(lists[0]))
+        links = {
+            parent: tuple([(place.number,) if parent in sliced else tuple(place.rows) for place in places])
+            for parent in later
+        }
+        return Split(rows, {"rows": [place.span for place in places]}, links=links or None, row_count=len(lists[0]))
+
+    def bind_instance(
+        self,
+        instance: str,
+        row: bytes | MemoryFile | BorrowedValue,
+        elements: Mapping[str | None, MultiTaskData] | None = None,
+    ) -> None:
+        """As that of `Mappable`, which also fills each `RowRange`."""
+        lists = self._lists
+        super().bind_instance(instance, row, elements)
+        cells = list(self._row)
+        for column, cell in enumerate(cells):
+            if type(cell) is RowRange:
+                parent: Any = lists[column]
+                cells[column] = _single_rows(instance, parent.task, cell, elements or {})
+        self._row = tuple(cells)
 
     def run(
         self,
@@ -94,3 +127,10 @@ class Slicing(Mappable):
     def _refusal(self, what: str) -> UsageError:
         """A stopped or skipped slice would have no results, and all later rows would move up."""
         return UsageError(f"slice {self.name} cannot {what}; return None for each row without a result")
+
+
+def _single_rows(instance: str, parent: str, rows: RowRange, elements: Mapping[str | None, MultiTaskData]) -> list[Any]:
+    names = [instance_name(parent, number) for number in range(rows.start, rows.stop)]
+    if not all(name in elements and type(returned_by(elements[name])) is not SliceResult for name in names):
+        raise UsageError(f"task {instance!r} has not got its rows of {parent!r}; submit the workflow again")
+    return [returned_by(elements[name]) for name in names]

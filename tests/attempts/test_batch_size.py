@@ -120,12 +120,33 @@ def test_chained_maps_have_any_sizes(run_of, first, second):
     assert run.result() == [4 * each for each in ROWS]
 
 
-def test_only_equal_sizes_are_pipelined():
+def test_only_equal_sizes_and_single_rows_are_pipelined():
     def follows(first, second):
         return workflow(lambda: doubling(second).map(doubling(first).map(ROWS)))().spec().tasks[1].follows
 
     assert follows(2, 2) == ("double",)
-    assert follows(2, 3) == follows(2, None) == follows(None, 2) == ()
+    assert follows(None, 2) == ("double_one",)
+    assert follows(2, 3) == follows(2, None) == ()
+
+
+@pytest.mark.parametrize("stopped", [[1], [0, 1], [4], [2, 3, 4]])
+def test_stopped_rows_keep_their_places_in_slices(run_of, stopped):
+    @task
+    def read(number):
+        if number in stopped:
+            raise StopTask("empty")
+        return number
+
+    run = run_of(lambda: task(repr_each, batch_size=2).map(read.map(range(5))))
+    assert run.result() == [repr(None if number in stopped else number) for number in range(5)]
+
+
+def repr_each(batch):
+    return [*map(repr, batch)]
+
+
+def test_slices_follow_single_rows_and_other_slices_at_once(run_of):
+    assert run_of(lambda: add.map(double_one.map(ROWS), double.map(ROWS))).result() == [4 * each for each in ROWS]
 
 
 @pytest.mark.parametrize("size", [2, 3])
