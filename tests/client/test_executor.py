@@ -221,6 +221,17 @@ def test_map_with_buffersize_yields_results_of_a_slow_stream_before_the_buffer_i
         assert len(read) < 1000
 
 
+def test_map_with_buffersize_copies_each_row_before_it_reads_the_next(client: Client) -> None:
+    def frames():
+        frame = [0]
+        for number in range(40):
+            frame[0] = number
+            yield frame
+
+    with Executor(client=client) as executor:
+        assert list(executor.map(sum, frames(), buffersize=16)) == list(range(40))
+
+
 def test_map_with_buffersize_reads_infinite_input_lazily(client: Client) -> None:
     numbers = itertools.count()
     with Executor(client=client) as executor:

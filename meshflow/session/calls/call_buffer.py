@@ -4,7 +4,6 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
-from itertools import islice
 from typing import Any, Generic, TypeVar
 
 F = TypeVar("F", bound=Future[Any])
@@ -22,13 +21,14 @@ class CallBuffer(Generic[F]):
     """Up to `size` calls, besides the one whose result is taken next. Finished results go before further rows of a
     stream, which would otherwise delay each result by the whole buffer."""
 
-    def __init__(self, rows: Iterator[_Row], submit: Callable[[list[_Row]], list[F]], size: int) -> None:
+    def __init__(self, rows: Iterator[_Row], submit: Callable[[Iterator[_Row]], list[F]], size: int) -> None:
         self.futures: deque[F] = deque()
         self._rows = rows
         self._submit = submit
         self._size = size
         self._portion = 1 + size // _PORTIONS
         self._is_stream = False
+        self._has_ended = False
         self._fill(size)
 
     def refill(self) -> None:
@@ -37,21 +37,20 @@ class CallBuffer(Generic[F]):
             self._fill(self._size + 1)
 
     def _fill(self, count: int) -> None:
-        while len(self.futures) < count and not (self._is_stream and self.futures and self.futures[0].done()):
-            rows = self._read(count - len(self.futures))
-            if not rows:
+        while not self._has_ended and len(self.futures) < count:
+            if self._is_stream and self.futures and self.futures[0].done():
                 return
-            self.futures.extend(self._submit(rows))
+            self.futures.extend(self._submit(self._read(count - len(self.futures))))
 
-    def _read(self, count: int) -> list[_Row]:
-        """Up to the first row that is slow."""
-        rows: list[_Row] = []
-        last_at = time.monotonic()
-        for row in islice(self._rows, count):
-            rows.append(row)
-            now = time.monotonic()
-            self._is_stream = now - last_at > _SLOW_S
+    def _read(self, count: int) -> Iterator[_Row]:
+        """Up to the first row that is slow. Each is pickled before the next is read, which may reuse its memory."""
+        for _ in range(count):
+            began_at = time.monotonic()
+            row = next(self._rows, None)
+            if row is None:
+                self._has_ended = True
+                return
+            self._is_stream = time.monotonic() - began_at > _SLOW_S
+            yield row
             if self._is_stream:
-                break
-            last_at = now
-        return rows
+                return
