@@ -38,6 +38,7 @@ from meshflow.dependencies.recording import REFERENCED, Recording
 from meshflow.dependencies.retained_state import RetainedState
 from meshflow.dependencies.tracing import Trace, variables_of, wrap_popen
 from meshflow.dependencies.versions import Versions
+from meshflow.dependencies.workers import has_started_fresh_workers
 from meshflow.ids import RunId, workflow_of
 from meshflow.interpreter import misfit
 from meshflow.interpreter.import_hooks import once_imported
@@ -349,7 +350,8 @@ class Observer:
         recording = self._recording
         if recording is None:
             return
-        if not self._is_staged and self._compiled.are_loaded() and self._compiled.readers():
+        has_workers = recording.has_programs and has_started_fresh_workers()
+        if not self._is_staged and (has_workers or (self._compiled.are_loaded() and self._compiled.readers())):
             self._handle(self._record_compiled_reads, ())
         if kept or self._packages or self._code.packages or recording.programs or recording.possible_paths:
             self._handle(self._record_versions, (kept,))
@@ -395,6 +397,10 @@ class Observer:
             reading.record_step(recording, arguments)
 
     def _reading_code(self, functions: Sequence[object]) -> "ReadingCode | None":
+        if self._current.has_programs and has_started_fresh_workers():
+            from meshflow.dependencies.compiled_readers import ReadingCode  # Few tasks need it.
+
+            return ReadingCode(with_imported(functions), self._compiled.readers())
         loaded = self._compiled.readers()
         if not loaded:
             return None

@@ -461,7 +461,10 @@ class Recording:
 
     def loaded_states(self, events: Iterable[Dependency], code: CodeVersion) -> Iterator[Dependency]:
         """The states in which compiled code may have read the files that these events only refer to."""
+        logs = {each.name for each in self.events if each.kind is Kind.APPENDED}
         for each in events:
+            if each.name in logs:
+                continue
             used = self._reference_dependency(each.name, code) if each.state == REFERENCED else None
             if used is not None and used.kind is Kind.READ:
                 yield used

@@ -283,7 +283,8 @@ def _missing_file_hint(exc: FileNotFoundError, origin: Origin) -> str:
             return f"{path} was too large to be taken along with the run; copy it to this node"
     name = exc.filename if isinstance(exc.filename, str) else ""
     if name and not os.path.isabs(name) and any(os.path.exists(os.path.join(root, name)) for root in origin.roots):
-        return f"{name!r} is beside the script, where tasks do not start: use Path(__file__).parent / {name!r}"
+        advice = f"declare it in inputs=, or use Path(__file__).parent / {name!r}"
+        return f"{name!r} is beside the script, where tasks do not start: {advice}"
     return ""
 
 

@@ -343,3 +343,78 @@ def test_new_weights_beside_an_unchanged_graph_count(calm: RealMesh, tmp_path: P
     for gain in (2, 3):
         (tmp_path / "models" / weights).write_text(str(gain))
         assert output_of(calm, tmp_path, program)[0] == [gain, 10 * gain, 100 * gain, 1000 * gain]
+
+
+def test_a_loader_that_appends_to_a_log_stays_warm_and_cached(calm: RealMesh, tmp_path: Path) -> None:
+    pytest.importorskip("netCDF4")
+    program = """
+        import functools, json, pathlib, meshflow, netCDF4
+        @functools.cache
+        def model():
+            with open("loads.log", "a") as log:
+                print(netCDF4.getlibversion(), file=log)
+            return 2
+        @meshflow.task(cache=True)
+        def score(row):
+            return model() * row
+        @meshflow.workflow(warm=True)
+        def predict(first: int):
+            return score.map(range(first, first + 6))
+        if __name__ == "__main__":
+            with meshflow.Client() as client:
+                for first in (0, 10, 20):
+                    client.submit(predict, {"first": first}).result()
+                    with open("loads.log", "a") as log:
+                        print("run", file=log)
+            print(json.dumps(pathlib.Path("loads.log").read_text().splitlines()))
+    """
+    lines, _ = output_of(calm, tmp_path, program)
+    assert 1 <= len(lines) - lines.count("run") <= SLOTS
+
+
+WORKERS = """
+    import functools, multiprocessing
+    def read(number):
+        with open(f"data/{number}.txt") as file:
+            return int(file.read())
+    @functools.cache
+    def kept_pool():
+        return multiprocessing.get_context("fork").Pool(1)
+    def by_kept_pool(_):
+        return sum(kept_pool().map(read, range(3)))
+    def by_new_pool(method):
+        with multiprocessing.get_context(method).Pool(1) as pool:
+            return sum(pool.map(read, range(3)))
+"""
+
+
+def totals_after_edits(mesh: RealMesh, folder: Path, program: str):
+    (folder / "data").mkdir()
+    for value in (1, 2):
+        for number in range(3):
+            (folder / f"data/{number}.txt").write_text(str(value))
+        yield output_of(mesh, folder, program, workers=WORKERS)
+
+
+def test_cached_calls_are_not_reused_if_workers_of_an_earlier_call_have_read(calm: RealMesh, tmp_path: Path) -> None:
+    program = """
+        import json, meshflow, workers
+        with meshflow.Client() as client:
+            print(json.dumps(client.gather(client.options(cache=True).map(workers.by_kept_pool, range(30)))))
+    """
+    assert [totals for totals, _ in totals_after_edits(calm, tmp_path, program)] == [[3] * 30, [6] * 30]
+
+
+@pytest.mark.parametrize("method", ["fork", "spawn", "forkserver"])
+def test_an_edit_of_the_files_of_workers_is_noticed_or_named(calm: RealMesh, tmp_path: Path, method) -> None:
+    program = f"""
+        import json, meshflow, workers
+        @meshflow.workflow(cache=True)
+        def total():
+            return meshflow.task(workers.by_new_pool)({method!r})
+        if __name__ == "__main__":
+            print(json.dumps(meshflow.Client().submit(total).result()))
+    """
+    (first, _), (second, messages) = totals_after_edits(calm, tmp_path, program)
+    assert first == 3
+    assert second == 6 or "kept results were made with" in messages
