@@ -162,7 +162,7 @@ def _is_launcher(file: str) -> bool:
 
 def _may_spawn(script: str) -> bool:
     """Whether functions of a script that imports nothing of its own may start processes that import it."""
-    return any("multiprocessing" in name or "ProcessPool" in name for name in imports_of(script))
+    return any(word in name for name in imports_of(script) for word in ("multiprocessing", "ProcessPool", "torch"))
 
 
 def _script() -> str | None:

@@ -377,7 +377,7 @@ class _SnapshotBuilder:
         """The places of the user's own module, unless they are known already. Their roots are added."""
         if spec is None:
             return []
-        folders = [each for each in spec.submodule_search_locations or () if os.path.isdir(each)]
+        folders = [os.fspath(each) for each in spec.submodule_search_locations or () if os.path.isdir(each)]
         file = spec.origin if spec.has_location and spec.origin else ""
         is_folder = spec.submodule_search_locations is not None
         known = self._tops.get(top_of(name), [])

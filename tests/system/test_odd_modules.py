@@ -11,7 +11,7 @@ from tests.system.real_mesh import RealMesh
 pytestmark = pytest.mark.system
 
 LIBRARY = """
-import functools, importlib.util, sys, threading, types
+import functools, importlib.util, pathlib, sys, threading, types
 
 class Version(str):
     pass
@@ -42,6 +42,8 @@ __version__ = Version("2.0")
 operations = sys.modules["odd.operations"] = Inventing("odd.operations")
 sys.modules["odd_optional"] = Refusing()
 sys.modules["odd_blocked"] = None
+__spec__.submodule_search_locations = [pathlib.Path(__file__).with_name("odd_parts")]  # As in transformers.
+__spec__.submodule_search_locations[0].mkdir(exist_ok=True)
 spec = importlib.util.find_spec("odd_lazy")
 spec.loader = importlib.util.LazyLoader(spec.loader)
 sys.modules["odd_lazy"] = importlib.util.module_from_spec(spec)
