@@ -150,7 +150,9 @@ def reduce_module(module: ModuleType) -> tuple[Any, ...] | None:
     another module, like `torch.ops.aten`. None: it cannot be found in these ways."""
     name = str(variable(module, "__name__"))
     parent, _, last = name.rpartition(".")
-    if sys.modules.get(name) is module:
+    file = file_of(module)
+    is_replaced = bool(file) and is_installed(file) and file_of(sys.modules.get(name)) == file  # As in transformers.
+    if sys.modules.get(name) is module or is_replaced:
         return import_module, (name,)
     if variable(sys.modules.get(parent), last) is module:
         return getattr, (sys.modules[parent], last)

@@ -3,8 +3,10 @@
 import importlib
 import subprocess
 import sys
+import types
 from pathlib import Path
 
+import click
 import pytest
 
 from meshflow.pickling import pickler
@@ -102,3 +104,12 @@ def test_a_compiled_class_without_a_module_keeps_its_methods() -> None:
     code = "import pickle, sys; print(type(pickle.load(sys.stdin.buffer).len).__name__)"
     output = subprocess.check_output([sys.executable, "-c", code], input=pickler.dumps(kind))
     assert output == b"method_descriptor\n"
+
+
+def test_a_lazy_module_that_its_package_has_replaced_is_sent_by_name() -> None:
+    class Lazy(types.ModuleType):
+        pass
+
+    earlier = Lazy("click")
+    earlier.__file__ = click.__file__
+    assert pickler.loads(pickler.dumps(earlier)) is click

@@ -54,3 +54,22 @@ def test_two_runs_with_two_stages_load_each_model_about_once(mesh: RealMesh, tmp
     assert [finish(run) for run in runs] == [State.COMPLETED] * 2
     assert [run.result() for run in runs] == [list(range(0, 32, 4))] * 2
     assert len(loads.read_text().split()) <= 8
+
+
+def test_a_process_with_a_gpu_waits_for_a_slow_stage(mesh: RealMesh, tmp_path: Path) -> None:
+    source = (
+        STAGES[: STAGES.index("@workflow")]
+        + """
+@task
+def decode(seconds):
+    time.sleep(seconds)
+    return seconds
+
+@workflow
+def predict(loads: str):
+    return infer.map(decode.map([0, 9]), name="detect", loads=loads)
+"""
+    )
+    loads = tmp_path / "loads"
+    assert mesh.client().submit(mesh.write("slow.py", source), {"loads": str(loads)}).result() == [0, 18]
+    assert loads.read_text().split() == ["detect"]

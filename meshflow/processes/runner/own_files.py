@@ -17,6 +17,7 @@ _MAX_NAMED = 3
 """The number of paths in a note."""
 
 _OF_SYSTEM = ("/usr", "/opt", "/var", "/run", "/snap", "/nix", "/tmp")
+_MIXED = ("/opt", "/tmp")
 _DOWNLOADS = ("nltk_data", "scikit_learn_data", "tensorflow_datasets", "seaborn-data", "mne_data", "cmdstan")
 """Packages fill these folders in a home folder by themselves."""
 _LIBRARIES = ("R", "perl5", "snap", "miniconda3", "anaconda3", "miniforge3", "micromamba")
@@ -102,7 +103,7 @@ def disk_notes(record: bytes, folders: Iterable[str], submitter: str) -> list[No
     starts = tuple([f"{each}/" for each in folders])
     home = _home()
     outside = (each for each in _used_paths(record) if not f"{each.name}/".startswith(starts) and _matters(each))
-    return _notes(Topic.OWN_DISK, host, (each for each in outside if _is_own(each.name, home)))
+    return _notes(Topic.OWN_DISK, host, (each for each in outside if _is_own(each.name, home) or _is_stray(each)))
 
 
 def configured_notes(paths: Iterable[str], folders: Iterable[str], *, sees_project: bool) -> list[Note]:
@@ -124,6 +125,12 @@ def _home() -> str:
 
 def _is_own(path: str, home: str) -> bool:
     return is_own_data(path, home if path.startswith(f"{home}/") else "/")
+
+
+def _is_stray(used: Dependency) -> bool:
+    """Whether it is a file that the task has read in a folder where people also keep data, such as weights."""
+    top = next((each for each in _MIXED if used.name.startswith(f"{each}/")), "")
+    return bool(top) and used.kind is Kind.READ and used.state != ABSENT and is_own_data(used.name, top)
 
 
 def _used_paths(record: bytes) -> Iterable[Dependency]:

@@ -63,7 +63,8 @@ class SupervisorSettings(Struct):
     has ended. With a longer time, the next tasks of the run save their imports, but files, devices and memory that
     earlier tasks did not release stay in use."""
     idle_client_s: float = 60.0
-    """The same time for a process that runs calls, because people think between two calls."""
+    """The same time for a process that runs calls, because people think between two calls. So for one with a GPU,
+    whose model would be loaded again for each batch of a slower stage."""
     max_tasks_per_process: int | None = None
     """After this number of tasks, at least 1, a process is replaced, because code may leak memory; None: never for this
     reason. A new process needs some milliseconds, and must import the modules of its tasks again."""
@@ -248,7 +249,8 @@ class Pool:
             process.hardware = ()
             self._ready.append(process)
             return
-        idle_s = self._settings.idle_client_s if is_calls(process.run) else self._settings.idle_s
+        has_only_devices = bool(process.hardware) and all(isinstance(each, str) for each in process.hardware)
+        idle_s = self._settings.idle_client_s if is_calls(process.run) or has_only_devices else self._settings.idle_s
         process.idle_since = self._loop.time()
         process.idle_until = process.idle_since + (self._settings.keep_s if is_warm else idle_s)
         self._idle.append(process)
