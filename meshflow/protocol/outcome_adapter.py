@@ -108,6 +108,8 @@ _NOTE_STARTS = {
     Topic.KEPT_APPROVAL: "note: a retry has kept an approval beside a new result of ",
     Topic.KEPT_AFTER_CHANGE: "note: a retry has kept calls, although earlier ones have changed: ",
     Topic.BLOCKED_CLEANUP: "note: a deadlock has kept these tasks from cleaning up: ",
+    Topic.RELOADED: "note: each task has filled its own copy of ",
+    Topic.REPLACED_PROCESS: "note: processes were replaced after tasks, and have lost the results of ",
 }
 _ANY_NOTE_START = tuple(_NOTE_STARTS.values())
 _TOPICS_BY_STEP = (

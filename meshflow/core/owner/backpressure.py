@@ -17,11 +17,15 @@ from meshflow.core.run.backlog import Backlog, tasks_until_consumed, waiting_byt
 from meshflow.core.run.dagrun import DagRun
 from meshflow.core.run.holders import callers_of
 from meshflow.core.run.packs import expand_packs
+from meshflow.protocol.job_adapter import read_needs
 from meshflow.protocol.needs import NO_NEEDS
 from meshflow.protocol.records import Entry, Stop, TaskCalled, TaskEnded, TaskStarted, ValuesLost
 
 BACKLOG_BYTES = 32 * 2**20
 """A smaller backlog is always allowed."""
+
+_DEVICE_BACKLOG_BYTES = 2**30
+"""The same between two maps that need GPUs in different processes. Each pause may cost them a load of their models."""
 
 _SPARE_COUNT = 2
 """So many results may wait besides one for each slot."""
@@ -30,7 +34,8 @@ _SPARE_COUNT = 2
 class _Window:
     """That of one throttled map."""
 
-    def __init__(self, running: Iterable[int]) -> None:
+    def __init__(self, running: Iterable[int], min_bytes: int) -> None:
+        self._min_bytes = min_bytes
         self.held: OrderedDict[int, None] = OrderedDict()
         self.queued: dict[int, None] = {}
         """The instances that were released, and have not started."""
@@ -42,7 +47,7 @@ class _Window:
         count = len(backlog.sizes)
         if not count:
             return size - len(self.queued)
-        size = max(size, BACKLOG_BYTES * count // backlog.total_bytes)
+        size = max(size, self._min_bytes * count // backlog.total_bytes)
         return size - count - len(self.queued) - len(self.running)
 
     def forget(self, task: int) -> None:
@@ -138,11 +143,20 @@ class Backpressure:
         instances: list[int] = []
         for mapped in self._changed if fold.stop is Stop.NONE else ():
             backlog = self._backlogs[mapped]
-            is_large = len(backlog.sizes) > _SPARE_COUNT and backlog.total_bytes >= BACKLOG_BYTES
-            if is_large and mapped not in self._windows and self._may_throttle(mapped):
-                self._windows[mapped] = _Window(filter(fold.started_on.__contains__, fold.instances(mapped)))
+            if mapped in self._windows or len(backlog.sizes) <= _SPARE_COUNT or backlog.total_bytes < BACKLOG_BYTES:
+                continue
+            min_bytes = _DEVICE_BACKLOG_BYTES if self._takes_turns(mapped) else BACKLOG_BYTES
+            if backlog.total_bytes >= min_bytes and self._may_throttle(mapped):
+                self._windows[mapped] = _Window(filter(fold.started_on.__contains__, fold.instances(mapped)), min_bytes)
                 instances += fold.instances(mapped)
         return instances
+
+    def _takes_turns(self, mapped: int) -> bool:
+        """Whether it may share a GPU with a later map, but not a process (`core/worker/device_turns.py`)."""
+        shapes = self._fold.tasks.shapes
+        own = read_needs(shapes[mapped].needs)
+        later = (read_needs(shapes[child].needs) for child in self._fold.children(mapped))
+        return own.gpus > 0 and any(each.gpus and (each.cpus, each.gpus) != (own.cpus, own.gpus) for each in later)
 
     def _may_throttle(self, mapped: int) -> bool:
         """It would save nothing if a task needs all results at once."""
