@@ -28,7 +28,7 @@ from meshflow.protocol.records import State, TaskEnded, Value
 from meshflow.protocol.structs import replace
 from meshflow.system.memory_file import MemoryFile
 from meshflow.tasks.foresight import FORESIGHT_KEY, INSTANCES_KEY, RowsUnknown
-from meshflow.tasks.mapping import ROW_COUNT_KEY, Mappable, Split
+from meshflow.tasks.mapping import ROW_COUNT_KEY, SLICE_SIZE_KEY, Mappable, Split, slice_size_of
 from meshflow.volumes.output_files import OUTPUTS_KEY
 
 _STORED_BYTES = 16 * 1024 * 1024
@@ -101,6 +101,7 @@ def split_of(task: Mappable, job: TaskJob, files: dict[str, MemoryFile]) -> tupl
         result[FORESIGHT_KEY] = split.foresight
     if split.row_count:
         result[ROW_COUNT_KEY] = split.row_count
+        result[SLICE_SIZE_KEY] = slice_size_of(task)
     rows, file = _dump(task, split.rows, job, files)
     ended = AttemptEnd(
         State.COMPLETED, Outcome(Cause.NONE, f"{len(rows)} rows"), dump_inline(result), None, rows, rows_file=file

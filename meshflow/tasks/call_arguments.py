@@ -40,18 +40,18 @@ def wire_lists(
 
 
 def _whole_unless_aligned(wiring: Wiring, wired: Any, slice_size: int | None) -> Any:
-    """A map can only follow instances that have the same rows as its own, or single rows of its slices. For a `PartOf`,
-    it waits for all of them."""
+    """A map can follow instances that have the same rows as its own. Slices can also be made of other instances. For a
+    `PartOf`, it waits for all of them."""
     if type(wired) is not ValueOf:
         return wired
     parent = wiring.task(wired.task)
     is_aligned = slice_size_of(parent) == slice_size
-    return wired if is_aligned or _has_single_rows(wiring, parent) else PartOf(wired.task, ())
+    return wired if is_aligned or (slice_size and _keeps_positions(wiring, parent)) else PartOf(wired.task, ())
 
 
-def _has_single_rows(wiring: Wiring, parent: BaseTask) -> bool:
-    """Whether it is the map of a function, and each of its instances gives one element of its result."""
-    if parent.splits is None or slice_size_of(parent) or not isinstance(parent, Mappable) or not parent._maps_function:
+def _keeps_positions(wiring: Wiring, parent: BaseTask) -> bool:
+    """Whether it is the map of a function, whose rows keep their positions in its result."""
+    if not isinstance(parent, Mappable) or not parent._maps_function:
         return False
     return not any(each.skips_failed for each in _maps_up_to(wiring, parent.name))
 

@@ -32,7 +32,8 @@ MAX_ROWS = 100_000
 """The maximum number of elements over which a task can be mapped. Each takes about 1 KB at the owner of the run."""
 
 ROW_COUNT_KEY = "meshflow.row_count"
-"""The key for `Split.row_count` in the result of a split."""
+SLICE_SIZE_KEY = "meshflow.slice_size"
+"""The keys for `Split.row_count` and `batch_size` in the result of a split."""
 
 _LIST_TYPES = (list, tuple, range)
 _CHUNKS_HINT = "map over chunks of them instead, as a @task with batch_size does"

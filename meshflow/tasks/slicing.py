@@ -2,8 +2,7 @@
 
 Invariants:
 1. An instance that completes has one result for each row of its slice.
-2. A map only follows one with the same `batch_size`, or with none (`call_arguments.py`). Its function gets the same
-   arguments whether it follows or not.
+2. Its function gets the same arguments whether it follows an earlier map (`call_arguments.py`) or not.
 """
 
 from collections.abc import Mapping, Sequence
@@ -14,7 +13,7 @@ from meshflow.errors import StopTask, UsageError
 from meshflow.models.action import Action
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.signal import TaskSignal
-from meshflow.models.slices import Slice, SliceResult, slices_of
+from meshflow.models.slices import Slice, SliceResult, is_table, results_in, slice_of, slices_of
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import RETURNED, MultiTaskData, returned_by
 from meshflow.models.wiring import ValueOf
@@ -23,14 +22,22 @@ from meshflow.pickling import random_streams
 from meshflow.pickling.buffers import BorrowedValue
 from meshflow.protocol.graph import instance_name
 from meshflow.system.memory_file import MemoryFile
-from meshflow.tasks.mapping import ROW_COUNT_KEY, Mappable, Split, with_own_streams
+from meshflow.tasks.mapping import ROW_COUNT_KEY, SLICE_SIZE_KEY, Mappable, Split, with_own_streams
 
 
 class RowRange(NamedTuple):
-    """In the row of a slice: the placeholder for the results of these instances of a map without slices."""
+    """In the row of a slice: the placeholder for these rows of a map with another `batch_size`."""
 
     start: int
     stop: int
+    size: int
+    """That of the other map; 0: it has none."""
+
+    @property
+    def instances(self) -> range:
+        """The numbers of those that have the rows."""
+        size = self.size or 1
+        return range(self.start // size, (self.stop - 1) // size + 1)
 
 
 class Slicing(Mappable):
@@ -52,27 +59,27 @@ class Slicing(Mappable):
         return self._split(data, counts, {}).rows
 
     def _split(self, data: MultiTaskData, counts: Mapping[str, int], numbers: Mapping[str, Sequence[int]]) -> Split:
-        sliced = [parent for parent in counts if ROW_COUNT_KEY in data(parent)]
-        lengths = {**counts} | {parent: data(parent)[ROW_COUNT_KEY] for parent in sliced}
-        later = {parent: range(length) for parent, length in lengths.items()}
+        sizes = {parent: data(parent).get(SLICE_SIZE_KEY, 0) for parent in counts}
+        later = {parent: range(data(parent).get(ROW_COUNT_KEY, count)) for parent, count in counts.items()}
         lists = self._equal_lists(self._pop_parent_results(data) | later)
         parents = [each.task if isinstance(each, ValueOf) and each.task in later else "" for each in self._lists]
         with_streams = partial(with_own_streams, random_streams.UseCounter())
         rows = []
-        places = []
+        spans = []
+        links: dict[str, list[tuple[int, ...]]] = {parent: [] for parent in later}
         for place, parts in slices_of(lists, self._batch_size):
-            single_rows = RowRange(place.rows.start, place.rows.stop)
-            waiting = {parent: Element if parent in sliced else single_rows for parent in later}
+            waiting: dict[str, object] = {}
+            for parent, size in sizes.items():
+                own = RowRange(place.rows.start, place.rows.stop, size)
+                waiting[parent] = Element if size == self._batch_size else own
+                links[parent].append(tuple(own.instances))
             cells = (waiting.get(parent, part) for parent, part in zip(parents, parts, strict=True))
             rows.append(with_streams(tuple(cells)))
-            places.append(place)
-        if later and len(sliced) == len(later):
-            return Split(rows, {}, row_count=len(lists[0]))
-        links = {
-            parent: tuple([(place.number,) if parent in sliced else tuple(place.rows) for place in places])
-            for parent in later
-        }
-        return Split(rows, {"rows": [place.span for place in places]}, links=links or None, row_count=len(lists[0]))
+            spans.append(place.span)
+        if all(size == self._batch_size for size in sizes.values()):
+            return Split(rows, {} if later else {"rows": spans}, row_count=len(lists[0]))
+        linked = {parent: tuple(numbers) for parent, numbers in links.items()}
+        return Split(rows, {"rows": spans}, links=linked, row_count=len(lists[0]))
 
     def bind_instance(
         self,
@@ -87,7 +94,7 @@ class Slicing(Mappable):
         for column, cell in enumerate(cells):
             if type(cell) is RowRange:
                 parent: Any = lists[column]
-                cells[column] = _single_rows(instance, parent.task, cell, elements or {})
+                cells[column] = _rows_of(instance, parent.task, cell, elements or {})
         self._row = tuple(cells)
 
     def run(
@@ -129,8 +136,18 @@ class Slicing(Mappable):
         return UsageError(f"slice {self.name} cannot {what}; return None for each row without a result")
 
 
-def _single_rows(instance: str, parent: str, rows: RowRange, elements: Mapping[str | None, MultiTaskData]) -> list[Any]:
-    names = [instance_name(parent, number) for number in range(rows.start, rows.stop)]
-    if not all(name in elements and type(returned_by(elements[name])) is not SliceResult for name in names):
-        raise UsageError(f"task {instance!r} has not got its rows of {parent!r}; submit the workflow again")
-    return [returned_by(elements[name]) for name in names]
+def _rows_of(instance: str, parent: str, rows: RowRange, elements: Mapping[str | None, MultiTaskData]) -> list[Any]:
+    found: list[Any] = []
+    for number in rows.instances:
+        result = elements.get(instance_name(parent, number))
+        is_slice = result is not None and type(result.default_dataset.get(RETURNED)) is SliceResult
+        if result is None or is_slice != bool(rows.size):
+            raise UsageError(f"task {instance!r} has not got its rows of {parent!r}; submit the workflow again")
+        value = returned_by(result)
+        if is_slice:
+            first = number * rows.size
+            whole = value if isinstance(value, list) or is_table(value) else list(value)
+            found += results_in(slice_of(whole, max(0, rows.start - first), rows.stop - first))
+        else:
+            found.append(value)
+    return found

@@ -120,13 +120,13 @@ def test_chained_maps_have_any_sizes(run_of, first, second):
     assert run.result() == [4 * each for each in ROWS]
 
 
-def test_only_equal_sizes_and_single_rows_are_pipelined():
+def test_slices_are_pipelined_after_any_size():
     def follows(first, second):
         return workflow(lambda: doubling(second).map(doubling(first).map(ROWS)))().spec().tasks[1].follows
 
-    assert follows(2, 2) == ("double",)
+    assert follows(2, 2) == follows(2, 3) == ("double",)
     assert follows(None, 2) == ("double_one",)
-    assert follows(2, 3) == follows(2, None) == ()
+    assert follows(2, None) == ()
 
 
 @pytest.mark.parametrize("stopped", [[1], [0, 1], [4], [2, 3, 4]])
@@ -139,6 +139,15 @@ def test_stopped_rows_keep_their_places_in_slices(run_of, stopped):
 
     run = run_of(lambda: task(repr_each, batch_size=2).map(read.map(range(5))))
     assert run.result() == [repr(None if number in stopped else number) for number in range(5)]
+
+
+@pytest.mark.parametrize("kind", ["tuple", "array", "frame"])
+@pytest.mark.parametrize(("first", "second"), [(1, 4), (3, 4), (4, 3), (7, 2), (20, 3), (3, 20)])
+def test_slices_of_another_size_have_the_rows_of_plain_python(run_of, kind, first, second):
+    pandas = pytest.importorskip("pandas")
+    makers = {"tuple": tuple, "array": pandas.Series, "frame": lambda batch: pandas.DataFrame({"n": batch})}
+    run = run_of(lambda: task(repr_each, batch_size=second).map(task(makers[kind], batch_size=first).map([*range(11)])))
+    assert run.result() == [repr({"n": number} if kind == "frame" else number) for number in range(11)]
 
 
 def repr_each(batch):
