@@ -192,9 +192,9 @@ class Backpressure:
         return task in self._needed or (window is not None and task in window.held)
 
     def may_chain(self, task: int) -> bool:
-        """Whether a task may start right after its parent, without passing the holds."""
+        """Whether a task may start right after its parent, without passing the holds: unless its backlog is full."""
         mapped = self._fold.mapped_of(task)
-        return mapped not in self._windows or not self._backlogs[mapped].sizes
+        return mapped not in self._windows or len(self._backlogs[mapped].sizes) < self._slot_count() + _SPARE_COUNT
 
     def release(self) -> list[int]:
         """The held tasks that may run now."""
