@@ -15,7 +15,7 @@ from meshflow.dependencies.named_files import CONFIGURATIONS, NamedFiles, is_fil
 from meshflow.dependencies.path_words import words_of
 from meshflow.dependencies.paths import absolute_path, dependency_name
 from meshflow.dependencies.recording import Recording, ScriptUse
-from meshflow.protocol.dependencies import INCIDENTAL, POSSIBLE_OUTPUT, Kind
+from meshflow.protocol.dependencies import INCIDENTAL, POSSIBLE_OUTPUT, Dependency, Kind
 from meshflow.system import lookup_watch
 
 _MAX_CONSTANTS = 1000
@@ -62,6 +62,14 @@ def reading_code(functions: Sequence[object], imported: Iterable[str], loaded: f
     functions = with_imported(functions)
     readers = loaded.intersection([*imported, *packages_in(functions)])
     return ReadingCode(functions, readers) if readers else None
+
+
+def possible_versions(
+    functions: Sequence[object], values: Sequence[object], recording: Recording, run: str
+) -> list[Dependency]:
+    """For functions whose workers were not observed: the folders in which a change gives a note."""
+    found = possible_inputs.dependencies_of([_use_of(functions, values)], recording, run)
+    return [each for each in found if each.kind is Kind.PACKAGE]
 
 
 def _record_derived_files(recording: Recording, functions: Sequence[object], values: Sequence[object]) -> None:

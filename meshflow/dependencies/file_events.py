@@ -271,6 +271,7 @@ def on_spawn(recording: Recording, frame: FrameType | None, arguments: Any) -> N
         b"resource_tracker" in os.fsencode(each) for each in arguments
     ):
         record_command(recording, [sys.executable], "/", os.environ)
+        recording.has_spawned_workers |= frames.module_of(frame).startswith("multiprocessing.")
 
 
 def on_pickled_path(recording: Recording, frame: FrameType | None, path: PurePath) -> None:

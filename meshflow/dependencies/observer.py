@@ -38,7 +38,7 @@ from meshflow.dependencies.recording import REFERENCED, Recording
 from meshflow.dependencies.retained_state import RetainedState
 from meshflow.dependencies.tracing import Trace, variables_of, wrap_popen
 from meshflow.dependencies.versions import Versions
-from meshflow.dependencies.workers import has_started_fresh_workers
+from meshflow.dependencies.workers import has_fork_server
 from meshflow.ids import RunId, workflow_of
 from meshflow.interpreter import misfit
 from meshflow.interpreter.import_hooks import once_imported
@@ -350,9 +350,10 @@ class Observer:
         recording = self._recording
         if recording is None:
             return
-        has_workers = recording.has_programs and has_started_fresh_workers()
-        if not self._is_staged and (has_workers or (self._compiled.are_loaded() and self._compiled.readers())):
+        if not self._is_staged and self._compiled.are_loaded() and self._compiled.readers():
             self._handle(self._record_compiled_reads, ())
+        if kept and not self._is_staged and (recording.has_spawned_workers or has_fork_server()):
+            self._handle(self._record_worker_reads, ())
         if kept or self._packages or self._code.packages or recording.programs or recording.possible_paths:
             self._handle(self._record_versions, (kept,))
 
@@ -378,6 +379,11 @@ class Observer:
             reading.record_places(recording, self._values)
             reading.record_files(recording, self._values, self._run)
 
+    def _record_worker_reads(self, recording: Recording, _: object) -> None:
+        from meshflow.dependencies.compiled_readers import possible_versions  # Few tasks need it.
+
+        recording.events += possible_versions(with_imported(self._functions), self._values, recording, self._run)
+
     def record_batch(self) -> None:
         """Calls whose results are not kept have ended on a host that does not see their project."""
         if self._recording is not None and self._compiled.are_loaded():
@@ -397,10 +403,6 @@ class Observer:
             reading.record_step(recording, arguments)
 
     def _reading_code(self, functions: Sequence[object]) -> "ReadingCode | None":
-        if self._current.has_programs and has_started_fresh_workers():
-            from meshflow.dependencies.compiled_readers import ReadingCode  # Few tasks need it.
-
-            return ReadingCode(with_imported(functions), self._compiled.readers())
         loaded = self._compiled.readers()
         if not loaded:
             return None

@@ -106,6 +106,7 @@ class Recording:
         self.named_paths: list[str] = []
         """What the latest command and its scripts name."""
         self.has_forks = False
+        self.has_spawned_workers = False
         self.is_traced = False
         """Whether its programs must run under `strace`."""
         self.conditions: list[tuple[Callable[[], bool], Dependency]] = []

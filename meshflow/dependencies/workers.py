@@ -2,13 +2,10 @@
 
 import sys
 
-_FRESH_STARTS = ("multiprocessing.popen_spawn_posix", "multiprocessing.popen_forkserver")
-"""Python imports these modules when it starts such a worker."""
 
-
-def has_started_fresh_workers() -> bool:
-    """Whether this process has started a worker without forking itself."""
-    return not sys.modules.keys().isdisjoint(_FRESH_STARTS)
+def has_fork_server() -> bool:
+    """Whether this process has used the start method `forkserver`, whose later workers begin without any event."""
+    return "multiprocessing.popen_forkserver" in sys.modules
 
 
 def has_earlier_workers() -> bool:

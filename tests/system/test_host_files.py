@@ -407,17 +407,3 @@ def test_a_file_above_the_working_folder_is_named_and_removed(project):  # noqa:
 def test_the_root_folder_is_no_data():
     record = encode(Record("other", (Dependency(Kind.LISTED, "/", "home"),)))
     assert disk_notes(record, [], "home") == []
-
-
-@pytest.mark.parametrize(
-    ("path", "kind", "is_named"),
-    [
-        ("/tmp/models/w.npy", Kind.READ, True),
-        ("/opt/models/w.npy", Kind.READ, True),
-        ("/tmp/models/w.npy", Kind.WROTE, False),
-        ("/tmp/engine_cache/kernel.bin", Kind.READ, False),
-    ],
-)
-def test_data_that_a_task_reads_in_a_system_folder_is_named(path, kind, is_named):
-    record = encode(Record("other", (Dependency(kind, path, "1234"),)))
-    assert [note.detail for note in disk_notes(record, [], "home")] == [f"inputs on other ({path})"] * is_named

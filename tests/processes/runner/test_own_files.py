@@ -28,11 +28,17 @@ def test_data_is_named(home, path):
     "path",
     [
         *(".netrc", ".keras/models/a", "model_cache/a", "nltk_data/a", "models/a", "env/lib/site-packages/a/b.json"),
-        *("bin/tool", "tools/share/table", "solver", "lib/a.py", "/tmp/a", "/etc/a", "/opt/a/b", "/data/project/a"),
+        *("bin/tool", "tools/share/table", "solver", "lib/a.py", "/tmp/cache/a", "/etc/a", "/data/project/a"),
     ],
 )
 def test_programs_settings_caches_and_the_project_are_not(home, path):
     assert not notes_of(Dependency(Kind.READ, str(home / path), "digest"))
+
+
+@pytest.mark.parametrize("path", ["/tmp/a", "/opt/a/b"])
+def test_in_temporary_and_optional_folders_only_what_was_read_is_data(home, path):
+    assert notes_of(Dependency(Kind.READ, path, "digest")) == [f"inputs on other ({path})"]
+    assert not notes_of(Dependency(Kind.WROTE, path, "digest"), Dependency(Kind.EXISTS, path, ABSENT))
 
 
 def test_words_and_folders_are_not(home):
