@@ -30,8 +30,7 @@ from meshflow.system.memory_file import MemoryFile
 from meshflow.tasks.asked_rows import is_asked
 from meshflow.tasks.function_task import DecoratedTask
 from meshflow.tasks.mapping import Mappable
-from meshflow.tasks.step import Step
-from meshflow.tasks.step_call import CallableStep
+from meshflow.tasks.step_call import CallableStep, is_step
 from meshflow.tasks.temporary_files import lacking, made_by
 
 MUST_RUN = AttemptEnd(State.QUEUED, Outcome(Cause.DECLINED), b"", None, temporary=Temporary())
@@ -149,7 +148,9 @@ def _look_up(attempt: TaskAttempt, data: MultiTaskData, earlier: EarlierResults 
     if directives.is_unbuilt and (task._job_role != "builtin" or task._starts_run):
         return MUST_RUN
     if directives.is_probe:
-        return replace(MUST_RUN, temporary=lacking(task, data, attempt.store)) if isinstance(task, Step) else MUST_RUN
+        if isinstance(task, CallableStep) and is_step(task):
+            return replace(MUST_RUN, temporary=lacking(task, data, attempt.store))
+        return MUST_RUN
     return None
 
 
@@ -175,13 +176,13 @@ def _save(attempt: TaskAttempt, host: Host, ended: AttemptEnd, earlier: EarlierR
         earlier.save(ended)
     if attempt.input_digest:
         ended = _with_digest(attempt, ended)
-    return with_temporary(attempt, ended) if isinstance(attempt.task, Step) else ended
+    return with_temporary(attempt, ended) if isinstance(attempt.task, CallableStep) else ended
 
 
 def with_temporary(attempt: TaskAttempt, ended: AttemptEnd) -> AttemptEnd:
     """The end of a task that has its result, with what the owner must know of its temporary outputs."""
     task = attempt.task
-    if isinstance(task, Step) and (task._temporary or attempt.job.directives.must_run):
+    if isinstance(task, CallableStep) and (task._temporary or attempt.job.directives.must_run) and is_step(task):
         return replace(ended, temporary=made_by(task))
     return ended
 

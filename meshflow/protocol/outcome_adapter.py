@@ -17,11 +17,10 @@ Invariants:
 
 import re
 import zlib
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeAlias, TypeVar
 
 from meshflow.ids import RunId
 from meshflow.protocol.client_messages import StoreAnswers, StoreFailure
-from meshflow.protocol.messages import Finished
 from meshflow.protocol.outcomes import (
     MAX_LINE_CHARS,
     PLAIN,
@@ -38,7 +37,10 @@ from meshflow.protocol.records import DagEnded, RunEnded, RunRecord, State, Stop
 from meshflow.protocol.requests import AskStop, UpdateRun
 from meshflow.protocol.structs import from_line, replace, to_line
 
-Carrier = Finished | TaskEnded | StopAsked | DagEnded | RunEnded
+if TYPE_CHECKING:
+    from meshflow.protocol.messages import Finished  # Task processes do not need the messages of nodes.
+
+Carrier: TypeAlias = "Finished | TaskEnded | StopAsked | DagEnded | RunEnded"
 C = TypeVar("C", bound=Carrier)
 R = TypeVar("R", RunRecord, UpdateRun)
 
@@ -138,14 +140,14 @@ def with_outcome(carrier: C, outcome: Outcome) -> C:
     return replace(carrier, reason=encode_reason(outcome), facts=facts)
 
 
-def read_outcome(carrier: Carrier | RunRecord) -> Outcome:
+def read_outcome(carrier: "Carrier | RunRecord") -> Outcome:
     """The outcome in a report, a log entry or a record of any version."""
     facts = _facts_for(carrier.reason, carrier._facts) if isinstance(carrier, RunRecord) else carrier.facts
     if facts is not None:
         return _join(facts, _decode_reason(carrier.reason)[0])
     if not carrier.reason and carrier.state is State.COMPLETED:
         return PLAIN
-    if isinstance(carrier, Finished | TaskEnded):
+    if not isinstance(carrier, StopAsked | DagEnded | RunEnded | RunRecord):
         return _infer_attempt(carrier)
     outcome = _infer_run(carrier.state, carrier.reason)
     if isinstance(carrier, RunRecord) and carrier.parent is None and carrier.state in (State.STOPPED, State.CANCELLED):
@@ -324,7 +326,7 @@ def _infer_run(state: State, reason: str) -> Outcome:
     return Outcome(Cause.UNKNOWN if state is State.FAILED else Cause.NONE, text, notes=notes)
 
 
-def _infer_attempt(end: Finished | TaskEnded) -> Outcome:
+def _infer_attempt(end: "Finished | TaskEnded") -> Outcome:
     text, notes = _decode_reason(end.reason)
     if end.state is State.COMPLETED:
         cause = {"cached": Cause.CACHED, "kept": Cause.REUSED}.get(text.partition(":")[0], Cause.NONE)
@@ -334,11 +336,11 @@ def _infer_attempt(end: Finished | TaskEnded) -> Outcome:
     if end.state in (State.STOPPED, State.ABORTED):  # The text is the user's.
         return Outcome(Cause.RAISED, text, notes=notes)
     cause, error = _infer_failure(text)
-    flagged = _report_flags(end) if isinstance(end, Finished) else _entry_flags(end)
+    flagged = _entry_flags(end) if isinstance(end, TaskEnded) else _report_flags(end)
     return Outcome(flagged or cause, text, error=error, notes=notes)
 
 
-def _report_flags(report: Finished) -> Cause | None:
+def _report_flags(report: "Finished") -> Cause | None:
     if report.state is State.QUEUED and (report.temporary is not None or report.links is not None):
         return Cause.DECLINED
     if report.state is State.SKIPPED:

@@ -15,14 +15,16 @@ import functools
 import types
 import typing
 from collections.abc import Callable
-from typing import Any, TypeVar, overload
+from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from meshflow.errors import PeerError, UsageError
 from meshflow.protocol.fields import class_of, describe_error, read_placeholder, register, tagged
 from meshflow.protocol.graph import DagDefinition, WorkflowSpec
-from meshflow.protocol.messages import Message
 from meshflow.protocol.native import from_extension, from_native, to_native
 from meshflow.protocol.structs import msgspec
+
+if TYPE_CHECKING:
+    from meshflow.protocol.messages import Message
 
 PROTOCOL_VERSION = 1
 """The first byte of every message."""
@@ -45,7 +47,7 @@ class ProtocolMismatch(PeerError):
         self.ours = PROTOCOL_VERSION
 
 
-def encode_message(message: Message, *, is_sound: bool = False) -> bytes:
+def encode_message(message: "Message", *, is_sound: bool = False) -> bytes:
     """The bytes of a message, ready for the transport. `is_sound` as in `encode`.
 
     Raises:
@@ -54,7 +56,7 @@ def encode_message(message: Message, *, is_sound: bool = False) -> bytes:
     return bytes((PROTOCOL_VERSION,)) + encode(message, is_sound=is_sound)
 
 
-def decode_message(data: bytes | memoryview, max_bytes: int) -> Message:
+def decode_message(data: bytes | memoryview, max_bytes: int) -> "Message":
     """The message in `data`. It is complete, and all its fields have the right types.
 
     Raises:
@@ -67,7 +69,7 @@ def decode_message(data: bytes | memoryview, max_bytes: int) -> Message:
         raise PeerError("an empty message; expected a protocol version and a body")
     if data[0] != PROTOCOL_VERSION:
         raise ProtocolMismatch(data[0])
-    message: Message = _decode(_MESSAGES, memoryview(data)[1:])
+    message: Message = _decode(_message_classes(), memoryview(data)[1:])
     return message
 
 
@@ -131,7 +133,13 @@ def _classes(kind: object) -> tuple[type, ...]:
     return typing.get_args(kind) or (typing.cast(type, kind),)
 
 
-_MESSAGES = _classes(Message)
+@functools.cache
+def _message_classes() -> tuple[type, ...]:
+    from meshflow.protocol.messages import Message  # Task processes do not need it.
+
+    return _classes(Message)
+
+
 _ENCODER = msgspec.msgpack.Encoder()
 _VALUE = msgspec.msgpack.Decoder(ext_hook=from_extension)
 # MemoryError: a header may announce more elements than fit into memory, before any of them is read.
