@@ -1,6 +1,7 @@
 """A fast map waits for a slow one, and no shape of a dag deadlocks because of that. All times are virtual."""
 
 import random
+from collections import Counter
 from functools import partial
 
 import pytest
@@ -38,6 +39,20 @@ class Dag:
         self.edges += [(parent, name) for parent in parents]
         return self
 
+    def loop(self, *stages):
+        """For each row, a chain of tasks with these names. The one named `infer` is slow."""
+        counts = Counter()
+        for _ in range(self.rows):
+            parents = []
+            for place, stage in enumerate(stages, 1):
+                counts[stage] += 1
+                name = stage if counts[stage] == 1 else f"{stage}_{counts[stage]}"
+                self.tasks[name] = Program(SLOW_S if stage == "infer" else FAST_S, is_large=place < len(stages))
+                self.options[name] = {"limit": ONE_AT_A_TIME} if stage == "infer" else {}
+                self.edges += [(parent, name) for parent in parents]
+                parents = [name]
+        return self
+
     def submit(self, cluster):
         dag = define("main", self.tasks, self.edges, self.options)
         return cluster.submit(workflow("w", [dag]), [dag])
@@ -61,8 +76,12 @@ BOUNDED = {
     "model from a task": lambda dag: (
         dag.task("load", took_s=3.0).map("decode").map("infer", "decode", whole=["load"], **LAST)
     ),
+    "loop": lambda dag: dag.loop("decode", "infer"),
+    "loop of three": lambda dag: dag.loop("read", "decode", "infer"),
 }
 UNBOUNDED = {
+    "loop that repeats its functions": lambda dag: dag.loop("decode", "infer", "decode", "infer"),
+    "final task after a loop": lambda dag: dag.loop("decode", "infer").task("all", *dag.tasks),
     "groups": lambda dag: dag.map("decode").map("infer", "decode", group_size=4, **LAST),
     "groups after a slow stage": lambda dag: (
         dag.map("decode").map("infer", "decode", is_slow=True).map("vote", "infer", group_size=4, is_last=True)
@@ -128,7 +147,7 @@ def test_results_pile_up_without_backpressure(monkeypatch):
 
 
 def test_a_backlog_with_the_results_for_incomplete_groups_would_deadlock(monkeypatch):
-    monkeypatch.setattr(backlog, "_with_awaited", lambda fold, consumer, mapped: [consumer])
+    monkeypatch.setattr(backlog, "_with_awaited", lambda fold, stages, consumer, stage: [consumer])
     with pytest.raises(AssertionError, match="deadlock"):
         completed(UNBOUNDED["groups"], 48)
 

@@ -1,11 +1,11 @@
-"""Throttles a map whose large results pile up before a slower map, so that memory does not grow with the rows.
+"""Throttles a stage whose large results pile up before a slower one, so that memory does not grow with the rows.
 
-From its first large backlog (`core/run/backlog.py`) on, a map has a *window*: a limit for its waiting results and its
-unfinished instances together.
+From its first large backlog (`core/run/backlog.py`) on, a stage has a *window*: a limit for its waiting results and its
+unfinished tasks together.
 
 Invariants, because of which nothing deadlocks:
 1. The tasks for which the consumer of a waiting result waits are never held.
-2. Without a backlog, only instances that have not started count. So a map whose results nobody can use yet runs freely.
+2. Without a backlog, only tasks that have not started count. So a stage whose results nobody can use yet runs freely.
 3. A map below a caller with limits or resources is never held, because its consumers may need what the caller has.
 4. Neither is a caller that resumes, nor any task of a run that stops.
 """
@@ -17,6 +17,7 @@ from meshflow.core.run.backlog import Backlog, tasks_until_consumed, waiting_byt
 from meshflow.core.run.dagrun import DagRun
 from meshflow.core.run.holders import callers_of
 from meshflow.core.run.packs import expand_packs
+from meshflow.core.run.stages import Stages
 from meshflow.protocol.job_adapter import read_needs
 from meshflow.protocol.needs import NO_NEEDS
 from meshflow.protocol.records import Entry, Stop, TaskCalled, TaskEnded, TaskStarted, ValuesLost
@@ -25,24 +26,24 @@ BACKLOG_BYTES = 32 * 2**20
 """A smaller backlog is always allowed."""
 
 _DEVICE_BACKLOG_BYTES = 2**30
-"""The same between two maps that need GPUs in different processes. Each pause may cost them a load of their models."""
+"""The same between two stages that need GPUs in different processes. Each pause may cost a load of their models."""
 
 _SPARE_COUNT = 2
 """So many results may wait besides one for each slot."""
 
 
 class _Window:
-    """That of one throttled map."""
+    """That of one throttled stage."""
 
     def __init__(self, running: Iterable[int], min_bytes: int) -> None:
         self._min_bytes = min_bytes
         self.held: OrderedDict[int, None] = OrderedDict()
         self.queued: dict[int, None] = {}
-        """The instances that were released, and have not started."""
+        """The tasks that were released, and have not started."""
         self.running = dict.fromkeys(running)
 
     def room(self, backlog: Backlog, slot_count: int) -> int:
-        """How many further instances may be released."""
+        """How many further tasks may be released."""
         size = slot_count + _SPARE_COUNT
         count = len(backlog.sizes)
         if not count:
@@ -51,7 +52,7 @@ class _Window:
         return size - count - len(self.queued) - len(self.running)
 
     def forget(self, task: int) -> None:
-        """The instance has ended, or is no longer ready."""
+        """The task has ended, or is no longer ready."""
         self.held.pop(task, None)
         self.queued.pop(task, None)
         self.running.pop(task, None)
@@ -60,8 +61,9 @@ class _Window:
 class Backpressure:
     """The backlogs and windows of one dag run. `slot_count` gives the slots of the mesh."""
 
-    def __init__(self, fold: DagRun, slot_count: Callable[[], int]) -> None:
+    def __init__(self, fold: DagRun, stages: Stages, slot_count: Callable[[], int]) -> None:
         self._fold = fold
+        self._stages = stages
         self._slot_count = slot_count
         self._backlogs: dict[int, Backlog] = {}
         self._windows: dict[int, _Window] = {}
@@ -70,7 +72,7 @@ class Backpressure:
         self._needed: dict[int, None] = {}
         """The held tasks that invariant 1 releases."""
         self._changed: dict[int, None] = {}
-        """The maps whose windows may have room, or that may need a window."""
+        """The stages whose windows may have room, or that may need a window."""
         self._review([*fold.held, *fold.temporaries.makers.values()])
 
     @property
@@ -111,60 +113,65 @@ class Backpressure:
             self._review({self._fold.mapped_of(parent): parent for parent, _ in self._fold.parents(task)}.values())
 
     def _note_loss(self) -> None:
-        for mapped, window in self._windows.items():
-            self._changed[mapped] = None
+        for stage, window in self._windows.items():
+            self._changed[stage] = None
             window.queued = dict.fromkeys(self._fold.open_of(window.queued))
         self._review([producer for backlog in self._backlogs.values() for producer in backlog.sizes])
 
     def _touch(self, task: int) -> _Window | None:
-        mapped = self._fold.mapped_of(task)
-        if mapped == task or mapped not in self._windows:
+        stage = self._stages.of(task)
+        if stage is None or stage not in self._windows:
             return None
-        self._changed[mapped] = None
-        return self._windows[mapped]
+        self._changed[stage] = None
+        return self._windows[stage]
 
     def _review(self, producers: Iterable[int]) -> None:
         """Decide anew whether the results of these tasks are in a backlog."""
         fold = self._fold
         for producer in producers if fold.stop is Stop.NONE else ():
-            mapped = fold.mapped_of(producer)
-            tasks = [] if mapped == producer else tasks_until_consumed(fold, producer)
-            if tasks or mapped in self._backlogs:
-                backlog = self._backlogs.get(mapped) or self._backlogs.setdefault(mapped, Backlog())
-                backlog.set(producer, waiting_bytes(fold, producer, tasks[0]) if tasks else 0)
-                self._changed[mapped] = None
+            stage = self._stages.of(producer)
+            if stage is None:
+                continue
+            tasks = tasks_until_consumed(fold, self._stages, producer)
+            if tasks or stage in self._backlogs:
+                backlog = self._backlogs.get(stage) or self._backlogs.setdefault(stage, Backlog())
+                backlog.set(producer, waiting_bytes(fold, self._stages, producer, tasks[0]) if tasks else 0)
+                self._changed[stage] = None
             for task in tasks:
                 self._dependents.setdefault(task, {})[producer] = None
             self._needed |= {task: None for task in tasks[1:] if self.is_holding(task)}
 
     def throttle(self) -> list[int]:
-        """Give windows to the maps with large backlogs. Returns their instances, which must pass the holds again."""
+        """Give windows to the stages with large backlogs. Returns their tasks, which must pass the holds again."""
         fold = self._fold
-        instances: list[int] = []
-        for mapped in self._changed if fold.stop is Stop.NONE else ():
-            backlog = self._backlogs[mapped]
-            if mapped in self._windows or len(backlog.sizes) <= _SPARE_COUNT or backlog.total_bytes < BACKLOG_BYTES:
+        throttled: list[int] = []
+        for stage in self._changed if fold.stop is Stop.NONE else ():
+            backlog = self._backlogs[stage]
+            if stage in self._windows or len(backlog.sizes) <= _SPARE_COUNT or backlog.total_bytes < BACKLOG_BYTES:
                 continue
-            min_bytes = _DEVICE_BACKLOG_BYTES if self._takes_turns(mapped) else BACKLOG_BYTES
-            if backlog.total_bytes >= min_bytes and self._may_throttle(mapped):
-                self._windows[mapped] = _Window(filter(fold.started_on.__contains__, fold.instances(mapped)), min_bytes)
-                instances += fold.instances(mapped)
-        return instances
+            min_bytes = _DEVICE_BACKLOG_BYTES if self._takes_turns(stage) else BACKLOG_BYTES
+            if backlog.total_bytes >= min_bytes and self._may_throttle(stage):
+                tasks = self._stages.tasks(stage)
+                self._windows[stage] = _Window(filter(fold.started_on.__contains__, tasks), min_bytes)
+                throttled += tasks
+        return throttled
 
-    def _takes_turns(self, mapped: int) -> bool:
-        """Whether it may share a GPU with a later map, but not a process (`core/worker/device_turns.py`)."""
+    def _takes_turns(self, stage: int) -> bool:
+        """Whether it may share a GPU with a later stage, but not a process (`core/worker/device_turns.py`)."""
         shapes = self._fold.tasks.shapes
-        own = read_needs(shapes[mapped].needs)
-        later = (read_needs(shapes[child].needs) for child in self._fold.children(mapped))
+        own = read_needs(shapes[stage].needs)
+        later = (read_needs(shapes[child].needs) for child in self._fold.children(stage))
         return own.gpus > 0 and any(each.gpus and (each.cpus, each.gpus) != (own.cpus, own.gpus) for each in later)
 
-    def _may_throttle(self, mapped: int) -> bool:
+    def _may_throttle(self, stage: int) -> bool:
         """It would save nothing if a task needs all results at once."""
+        if self._stages.is_loop(stage):
+            return True
         fold = self._fold
-        consumers = (child for child in fold.children(mapped) if not fold.tasks.shapes[child].is_remover)
-        if any(mapped not in fold.followed(child) for child in consumers):
+        consumers = (child for child in fold.children(stage) if not fold.tasks.shapes[child].is_remover)
+        if any(stage not in fold.followed(child) for child in consumers):
             return False
-        callers = [(each, fold.tasks.shapes[each]) for each in callers_of(fold.calls, mapped)]
+        callers = [(each, fold.tasks.shapes[each]) for each in callers_of(fold.calls, stage)]
         return not any(shape.limit or fold.needs.of(each, shape) != NO_NEEDS for each, shape in callers)  # invariant 3
 
     def hold_back(self, tasks: Sequence[int]) -> dict[int, None]:
@@ -182,19 +189,22 @@ class Backpressure:
         return held
 
     def _is_needed(self, task: int) -> bool:
-        """A consumer itself may be held: the backlog of its own map then shrinks first."""
+        """A consumer itself may be held: the backlog of its own stage then shrinks first."""
         producers = self._dependents.get(task, ())
-        return any(task in tasks_until_consumed(self._fold, each)[1:] for each in producers)
+        return any(task in tasks_until_consumed(self._fold, self._stages, each)[1:] for each in producers)
 
     def is_holding(self, task: int) -> bool:
         """Whether a task waits for `release`."""
-        window = self._windows.get(self._fold.mapped_of(task))
+        stage = self._stages.of(task)
+        window = None if stage is None else self._windows.get(stage)
         return task in self._needed or (window is not None and task in window.held)
 
     def may_chain(self, task: int) -> bool:
         """Whether a task may start right after its parent, without passing the holds: unless its backlog is full."""
-        mapped = self._fold.mapped_of(task)
-        return mapped not in self._windows or len(self._backlogs[mapped].sizes) < self._slot_count() + _SPARE_COUNT
+        stage = self._stages.of(task)
+        if stage is None or stage not in self._windows:
+            return True
+        return len(self._backlogs[stage].sizes) < self._slot_count() + _SPARE_COUNT
 
     def release(self) -> list[int]:
         """The held tasks that may run now."""
@@ -203,9 +213,9 @@ class Backpressure:
         for task in released:
             if (window := self._touch(task)) is not None:
                 self._admit(window, task)
-        for mapped in self._changed:
-            window = self._windows.get(mapped)
-            while window and window.held and window.room(self._backlogs[mapped], self._slot_count()) > 0:
+        for stage in self._changed:
+            window = self._windows.get(stage)
+            while window and window.held and window.room(self._backlogs[stage], self._slot_count()) > 0:
                 released.append(next(iter(window.held)))
                 self._admit(window, released[-1])
         self._changed.clear()

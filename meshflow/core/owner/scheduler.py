@@ -72,6 +72,7 @@ if TYPE_CHECKING:
     from meshflow.core.owner.suspended_callers import SuspendedCallers
     from meshflow.core.owner.value_order import Callers
     from meshflow.core.owner.value_waits import ValueWaits
+    from meshflow.core.run.stages import Stages
 
 _ENTRY_BYTES = 96
 """The approximate size of an entry without its value. It only limits the size of a batch."""
@@ -104,7 +105,8 @@ class DagScheduler:
         self._retry_at: Deadlines[int] | None = None
         self._removals: Removals | None = None
         self._backpressure: Backpressure | None = None
-        """None until an instance has a large result or temporary files."""
+        """None until a task of a stage has a large result or temporary files."""
+        self._stages: Stages | None = None
         self._barriers: deque[_Barrier] = deque()
 
     # --- entries ---
@@ -152,10 +154,14 @@ class DagScheduler:
         return step
 
     def _watch_backlogs(self, producer: int) -> None:
-        if self.fold.mapped_of(producer) != producer:
-            from meshflow.core.owner.backpressure import Backpressure  # Few runs need it.
+        if self._stages is None:
+            from meshflow.core.run.stages import Stages  # Few runs need it.
 
-            self._backpressure = Backpressure(self.fold, self._queueing.slot_count)
+            self._stages = Stages(self.fold)
+        if self._stages.of(producer) is not None:
+            from meshflow.core.owner.backpressure import Backpressure
+
+            self._backpressure = Backpressure(self.fold, self._stages, self._queueing.slot_count)
 
     def _has_ended(self, task: int) -> bool:
         return self.fold.states[task].is_final

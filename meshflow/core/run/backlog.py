@@ -1,13 +1,14 @@
-"""The large results and temporary files of a map's instances that wait for the instances of a later map.
+"""The large results and temporary files of a stage (`stages.py`) that wait for the tasks of a later stage.
 
-Invariant: a result is in the backlog only if its consumer can start without any further instance of the same map. So a
-backlog shrinks even while the map is throttled (`core/owner/backpressure.py`). The results for an incomplete group, or
-for a task that needs every row, are not in it.
+Invariant: a result is in the backlog only if its consumer can start without any further task of the same stage. So a
+backlog shrinks even while its stage is throttled (`core/owner/backpressure.py`). The results for an incomplete group,
+or for a task that needs every row, are not in it.
 """
 
 from collections.abc import Iterator
 
 from meshflow.core.run.dagrun import DagRun
+from meshflow.core.run.stages import Stages
 
 _MAX_AWAITED = 16
 """The number of tasks for which a consumer may still wait."""
@@ -17,11 +18,11 @@ _TEMPORARY_BYTES = 2**20
 
 
 class Backlog:
-    """That of one map."""
+    """That of one stage."""
 
     def __init__(self) -> None:
         self.sizes: dict[int, int] = {}
-        """For each instance with a waiting result: the bytes that wait for its consumer."""
+        """For each task with a waiting result: the bytes that wait for its consumer."""
         self.total_bytes = 0
 
     def set(self, producer: int, size_bytes: int) -> None:
@@ -37,30 +38,33 @@ def result_bytes(fold: DagRun, task: int) -> int:
     return (value.size_bytes if value else 0) + _TEMPORARY_BYTES * fold.temporaries.has_files(task)
 
 
-def tasks_until_consumed(fold: DagRun, producer: int) -> list[int]:
-    """A consumer of this instance's large result that has not started, and the tasks for which that still waits.
+def tasks_until_consumed(fold: DagRun, stages: Stages, producer: int) -> list[int]:
+    """A consumer of this task's large result that has not started, and the tasks for which that still waits.
     Empty: the result is in no backlog."""
-    if not result_bytes(fold, producer):
+    stage = stages.of(producer)
+    if stage is None or not result_bytes(fold, producer):
+        return []
+    if stages.is_loop(stage) and len(fold.children(producer)) > _MAX_AWAITED:
         return []
     unstarted = (each for each in _row_consumers(fold, producer) if not _has_started(fold, each))
     found: list[int] = []
     for consumer in unstarted:
-        tasks = _with_awaited(fold, consumer, fold.mapped_of(producer))
+        tasks = _with_awaited(fold, stages, consumer, stage)
         if len(tasks) == 1:
             return tasks
         found = found or tasks
     return found
 
 
-def waiting_bytes(fold: DagRun, producer: int, consumer: int) -> int:
-    """Those of the results of the producer's map for this consumer, which may be a group."""
-    mapped = fold.mapped_of(producer)
-    members = (parent for parent, _ in fold.parents(consumer) if fold.mapped_of(parent) == mapped)
+def waiting_bytes(fold: DagRun, stages: Stages, producer: int, consumer: int) -> int:
+    """Those of the results of the producer's stage for this consumer, which may be a group."""
+    stage = stages.of(producer)
+    members = (parent for parent, _ in fold.parents(consumer) if stages.of(parent) == stage)
     return sum(result_bytes(fold, each) for each in {producer, *members})
 
 
 def _row_consumers(fold: DagRun, producer: int) -> Iterator[int]:
-    """The instances that get its result, the last one first, and the maps that will have such instances."""
+    """The tasks that get its result, the last one first, and the maps that will have such instances."""
     yield from reversed(fold.children(producer))
     mapped = fold.mapped_of(producer)
     for child in fold.children(mapped)[:_MAX_AWAITED]:
@@ -74,12 +78,12 @@ def _has_started(fold: DagRun, task: int) -> bool:
     return fold.states[task].is_final or (task in fold.started_on and not is_split)
 
 
-def _with_awaited(fold: DagRun, consumer: int, mapped: int) -> list[int]:
-    """Empty: it may wait for an instance of `mapped`, for a person, or for any later step."""
+def _with_awaited(fold: DagRun, stages: Stages, consumer: int, stage: int) -> list[int]:
+    """Empty: it may wait for a task of `stage`, for a person, or for any later step."""
     tasks = [consumer]
     for task in tasks:
         shape = fold.tasks.shapes[task]
-        if fold.mapped_of(task) == mapped or shape.wait_name or shape.is_remover or task in fold.calls.callers:
+        if stage in (task, stages.of(task)) or shape.wait_name or shape.is_remover or task in fold.calls.callers:
             return []
         awaited = [] if fold.is_open(task) else fold.awaited(task, _MAX_AWAITED)
         if len(awaited) < fold.pending_count(task) or len(tasks) > _MAX_AWAITED:
