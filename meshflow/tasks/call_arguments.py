@@ -13,12 +13,21 @@ from meshflow.tasks.mapping import Mappable, as_list, max_rows, slice_size_of
 
 _ALWAYS_SENDABLE = (int, float, bool, str, type(None), ValueOf)
 
+_MAX_DIVIDED_SIZE = 128
+"""Single rows follow slices up to this size, because each row unpickles its whole slice."""
+
 
 def wire_lists(
-    wiring: Wiring, name: str, called: str, lists: Sequence[Any], slice_size: int | None = None
+    wiring: Wiring,
+    name: str,
+    called: str,
+    lists: Sequence[Any],
+    slice_size: int | None = None,
+    *,
+    may_divide: bool = False,
 ) -> tuple[list[Any], dict[str, None]]:
     """The positional arguments of `called.map()` for the task `name`, and the tasks from which they come. `slice_size`
-    is its `batch_size`.
+    is its `batch_size`. `may_divide`: its single rows can follow slices.
 
     Raises:
         UsageError: there is none, or one is neither a list nor a task.
@@ -36,17 +45,25 @@ def wire_lists(
     parents: dict[str, None] = {}
     wire = wiring.handle_replacer(name, parents)
     wired = [wire_argument(each, wire, str(index), name) for index, each in enumerate(lists, 1)]
-    return [_whole_unless_aligned(wiring, each, slice_size) for each in wired], parents
+    return [_whole_unless_aligned(wiring, each, slice_size, may_divide=may_divide) for each in wired], parents
 
 
-def _whole_unless_aligned(wiring: Wiring, wired: Any, slice_size: int | None) -> Any:
-    """A map can follow instances that have the same rows as its own. Slices can also be made of other instances. For a
-    `PartOf`, it waits for all of them."""
+def _whole_unless_aligned(wiring: Wiring, wired: Any, slice_size: int | None, *, may_divide: bool) -> Any:
+    """A map can follow instances that have the same rows as its own. Slices can also be made of other instances, and
+    small ones can be divided. For a `PartOf`, it waits for all of them."""
     if type(wired) is not ValueOf:
         return wired
     parent = wiring.task(wired.task)
-    is_aligned = slice_size_of(parent) == slice_size
-    return wired if is_aligned or (slice_size and _keeps_positions(wiring, parent)) else PartOf(wired.task, ())
+    parent_size = slice_size_of(parent)
+    if parent_size == slice_size:
+        return wired
+    may_regroup = slice_size or (may_divide and parent_size and parent_size <= _MAX_DIVIDED_SIZE)
+    return wired if may_regroup and _keeps_positions(wiring, parent) else PartOf(wired.task, ())
+
+
+def follows_slices(wiring: Wiring, lists: Sequence[Any]) -> bool:
+    """Whether a map with this result of `wire_lists` follows one with a `batch_size`."""
+    return any(type(each) is ValueOf and slice_size_of(wiring.task(each.task)) for each in lists)
 
 
 def _keeps_positions(wiring: Wiring, parent: BaseTask) -> bool:

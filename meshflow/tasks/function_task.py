@@ -30,7 +30,7 @@ from meshflow.models.task_data import RETURNED, MultiTaskData
 from meshflow.models.wiring import Cell, Wiring, current_wiring
 from meshflow.models.workflow_function import WorkflowFunction
 from meshflow.pickling import random_streams
-from meshflow.tasks.call_arguments import check_pairing, wire_argument, wire_lists
+from meshflow.tasks.call_arguments import check_pairing, follows_slices, wire_argument, wire_lists
 from meshflow.tasks.mapping import MAX_ROWS as MAX_ROWS
 from meshflow.tasks.mapping import Mappable
 from meshflow.tasks.options import ChangedOptions, TaskOptions, task_options, with_defaults
@@ -43,7 +43,7 @@ from meshflow.tasks.signatures import (
     signature_of,
     takes,
 )
-from meshflow.tasks.slicing import Slicing
+from meshflow.tasks.slicing import Slicing, Unslicing
 from meshflow.tasks.table_handle import TableHandle, as_table
 from meshflow.tasks.wired_task import WiredTask
 
@@ -183,6 +183,10 @@ class BatchedTask(Slicing, MappedTask):
         self._batch_size = batch_size
 
 
+class UnbatchedTask(Unslicing, MappedTask):
+    """Calls a function once for each row of the slices of an earlier map."""
+
+
 def _name_of(function: Callable[..., object]) -> str:
     if isinstance(function, functools.partial):
         return _name_of(function.func)
@@ -237,7 +241,9 @@ class TaskFunction(Generic[T]):
         if options.get("inputs") or options.get("outputs") or options.get("log"):
             from meshflow.tasks.function_step import FunctionStep  # Few workflows need it.
 
-            self._step = FunctionStep(self.name, function, **named)
+            has_slices = own["batch_size"] and not (options.get("outputs") or options.get("log"))
+            step_options = {name: value for name, value in named.items() if not (has_slices and name == "batch_size")}
+            self._step = FunctionStep(self.name, function, **step_options)
             self._step._share_limit(_name_of(function))
         BaseTask(self.name, **task_options(named))  # Errors in the options are reported here, and not at each call.
 
@@ -337,17 +343,24 @@ class TaskFunction(Generic[T]):
         wiring = self._record_call()
         if _receiver_name(self.function) == "cls":  # Since Python 3.13, `classmethod` binds only the plain call.
             raise UsageError(f"{self.name}.map() does not know its class; write @task above @classmethod")
-        if self._step is not None:
-            return self._current_step().map(*lists, **keywords)
-        name, after = wiring.unique_name(self.name), self._pop_after(keywords)
         size = self._batch_size()
-        columns, splits = wire_lists(wiring, name, self.name, lists, size)
+        if self._step is not None:
+            from meshflow.tasks.batched_step import BatchedStep  # Few workflows need it.
+
+            step = self._current_step()
+            return (BatchedStep.of(step, size) if size else step).map(*lists, **keywords)
+        name, after = wiring.unique_name(self.name), self._pop_after(keywords)
+        columns, splits = wire_lists(wiring, name, self.name, lists, size, may_divide=True)
         check_pairing(wiring, self.name, columns, size)
         function, bound, shared = self._wire_call(wiring, name, tuple(map(Cell, range(len(lists)))), keywords)
         parents = splits | shared
         only_split = [parent for parent in splits if parent not in shared]
         ordered, options = tuple(wiring.ordered(parents)), self._task_options(wiring)
-        create: Callable[..., MappedTask] = functools.partial(BatchedTask, size) if size else MappedTask
+        create: Callable[..., MappedTask] = MappedTask
+        if size:
+            create = functools.partial(BatchedTask, size)
+        elif follows_slices(wiring, columns):
+            create = UnbatchedTask
         task = create(name, function, columns, bound.args, bound.kwargs, ordered, only_split, **options)
         task._share_limit(_name_of(self.function))
         if options.get("timeout") is not None and "timeout" not in self._options:

@@ -1,4 +1,4 @@
-"""The map of a `@task` with `batch_size`. Each of its instances gets a slice of the lists.
+"""The map of a `@task` with `batch_size`, whose instances get slices of the lists, and the maps that follow it.
 
 Invariants:
 1. An instance that completes has one result for each row of its slice.
@@ -21,12 +21,13 @@ from meshflow.packing.rows import Element
 from meshflow.pickling import random_streams
 from meshflow.pickling.buffers import BorrowedValue
 from meshflow.protocol.graph import instance_name
+from meshflow.protocol.records import Links
 from meshflow.system.memory_file import MemoryFile
-from meshflow.tasks.mapping import ROW_COUNT_KEY, SLICE_SIZE_KEY, Mappable, Split, with_own_streams
+from meshflow.tasks.mapping import ROW_COUNT_KEY, SLICE_SIZE_KEY, Mappable, Split, columns_of, with_own_streams
 
 
 class RowRange(NamedTuple):
-    """In the row of a slice: the placeholder for these rows of a map with another `batch_size`."""
+    """In the row of an instance: the placeholder for these rows of a map with another `batch_size`."""
 
     start: int
     stop: int
@@ -40,8 +41,60 @@ class RowRange(NamedTuple):
         return range(self.start // size, (self.stop - 1) // size + 1)
 
 
-class Slicing(Mappable):
-    """The first base class of such a map. The `row` of an instance has its part of each list."""
+class _Regrouping(Mappable):
+    """A map that can follow maps with other sizes."""
+
+    def _lists_with_followed(self, data: MultiTaskData, counts: Mapping[str, int]) -> list[Sequence[Any]]:
+        """Its lists. That of a followed map has the numbers of the rows."""
+        later = {parent: range(data(parent).get(ROW_COUNT_KEY, count)) for parent, count in counts.items()}
+        return self._equal_lists(self._pop_parent_results(data) | later)
+
+    def _followed_names(self, counts: Mapping[str, int]) -> list[str]:
+        """For each of its lists: the followed map, or an empty text."""
+        return [each.task if isinstance(each, ValueOf) and each.task in counts else "" for each in self._lists]
+
+    def bind_instance(
+        self,
+        instance: str,
+        row: bytes | MemoryFile | BorrowedValue,
+        elements: Mapping[str | None, MultiTaskData] | None = None,
+    ) -> None:
+        """As that of `Mappable`, which also fills each `RowRange`."""
+        lists = self._lists
+        super().bind_instance(instance, row, elements)
+        cells = list(self._row)
+        for column, cell in enumerate(cells):
+            if type(cell) is RowRange:
+                parent: Any = lists[column]
+                rows = _rows_of(instance, parent.task, cell, elements or {})
+                cells[column] = rows if self._slice_size else rows[0]
+        self._row = tuple(cells)
+
+
+class Unslicing(_Regrouping):
+    """The first base class of a map of single rows after slices."""
+
+    def _split(self, data: MultiTaskData, counts: Mapping[str, int], numbers: Mapping[str, Sequence[int]]) -> Split:
+        sizes = _sizes_of(data, counts)
+        if not any(sizes.values()):
+            return super()._split(data, counts, numbers)
+        lists = self._lists_with_followed(data, counts)
+        parents = self._followed_names(counts)
+        indices = range(len(lists[0]))
+        with_streams = partial(with_own_streams, random_streams.UseCounter())
+        rows = []
+        known = []
+        for index, parts in enumerate(zip(*lists, strict=True)):
+            cells = with_streams(tuple(Element if name else part for name, part in zip(parents, parts, strict=True)))
+            ranges = {parent: RowRange(index, index + 1, size) for parent, size in sizes.items() if size}
+            known.append(cells)
+            rows.append(tuple(ranges.get(parent, cell) for parent, cell in zip(parents, cells, strict=True)))
+        links: Links = {parent: tuple((index // (size or 1),) for index in indices) for parent, size in sizes.items()}
+        return Split(rows, columns_of(self._column_names(), known) or {"row": [*indices]}, links=links)
+
+
+class Slicing(_Regrouping):
+    """The first base class of a map with `batch_size`. The `row` of an instance has its part of each list."""
 
     _batch_size: int
     """It is in the fingerprint, because it may change the results."""
@@ -59,14 +112,13 @@ class Slicing(Mappable):
         return self._split(data, counts, {}).rows
 
     def _split(self, data: MultiTaskData, counts: Mapping[str, int], numbers: Mapping[str, Sequence[int]]) -> Split:
-        sizes = {parent: data(parent).get(SLICE_SIZE_KEY, 0) for parent in counts}
-        later = {parent: range(data(parent).get(ROW_COUNT_KEY, count)) for parent, count in counts.items()}
-        lists = self._equal_lists(self._pop_parent_results(data) | later)
-        parents = [each.task if isinstance(each, ValueOf) and each.task in later else "" for each in self._lists]
+        sizes = _sizes_of(data, counts)
+        lists = self._lists_with_followed(data, counts)
+        parents = self._followed_names(counts)
         with_streams = partial(with_own_streams, random_streams.UseCounter())
         rows = []
         spans = []
-        links: dict[str, list[tuple[int, ...]]] = {parent: [] for parent in later}
+        links: dict[str, list[tuple[int, ...]]] = {parent: [] for parent in counts}
         for place, parts in slices_of(lists, self._batch_size):
             waiting: dict[str, object] = {}
             for parent, size in sizes.items():
@@ -77,25 +129,9 @@ class Slicing(Mappable):
             rows.append(with_streams(tuple(cells)))
             spans.append(place.span)
         if all(size == self._batch_size for size in sizes.values()):
-            return Split(rows, {} if later else {"rows": spans}, row_count=len(lists[0]))
+            return Split(rows, {} if counts else {"rows": spans}, row_count=len(lists[0]))
         linked = {parent: tuple(numbers) for parent, numbers in links.items()}
         return Split(rows, {"rows": spans}, links=linked, row_count=len(lists[0]))
-
-    def bind_instance(
-        self,
-        instance: str,
-        row: bytes | MemoryFile | BorrowedValue,
-        elements: Mapping[str | None, MultiTaskData] | None = None,
-    ) -> None:
-        """As that of `Mappable`, which also fills each `RowRange`."""
-        lists = self._lists
-        super().bind_instance(instance, row, elements)
-        cells = list(self._row)
-        for column, cell in enumerate(cells):
-            if type(cell) is RowRange:
-                parent: Any = lists[column]
-                cells[column] = _rows_of(instance, parent.task, cell, elements or {})
-        self._row = tuple(cells)
 
     def run(
         self,
@@ -134,6 +170,11 @@ class Slicing(Mappable):
     def _refusal(self, what: str) -> UsageError:
         """A stopped or skipped slice would have no results, and all later rows would move up."""
         return UsageError(f"slice {self.name} cannot {what}; return None for each row without a result")
+
+
+def _sizes_of(data: MultiTaskData, counts: Mapping[str, int]) -> dict[str, int]:
+    """The `batch_size` of each followed map; 0: it has none."""
+    return {parent: data(parent).get(SLICE_SIZE_KEY, 0) for parent in counts}
 
 
 def _rows_of(instance: str, parent: str, rows: RowRange, elements: Mapping[str | None, MultiTaskData]) -> list[Any]:

@@ -173,8 +173,8 @@ class Step(StagedStep):
         options = read_options(f"task {self.name!r}", {name: given[name] for name in _OWN_OPTIONS if name in given})
         if options.get("batch_size"):
             raise UsageError(
-                f"task {self.name!r} is a step, and batch_size applies only to @task functions without inputs, outputs "
-                "or a log; group the rows instead"
+                f"task {self.name!r} is a step, and batch_size applies only to @task functions without outputs or a "
+                "log; group the rows instead"
             )
         if "env" in options:
             self._set_env(options["env"] or {})

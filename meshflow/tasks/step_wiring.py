@@ -53,13 +53,13 @@ def add_step(
     called, step._name = step.name, wiring.unique_name(step.name)
     shared: dict[str, None] = {}
     wire = wiring.handle_replacer(step.name, shared)
-    lists, listed = wire_lists(wiring, step.name, called, arguments) if is_mapped else ([], {})
+    lists, listed = wire_lists(wiring, step.name, called, arguments, step._slice_size) if is_mapped else ([], {})
     given = map(Cell, range(len(lists))) if is_mapped else arguments
     step._arguments = tuple(wire_argument(each, wire, str(at), step.name) for at, each in enumerate(given, 1))
     step._keywords = {name: wire_argument(each, wire, name, step.name) for name, each in keywords.items()}
     step._parents = tuple(wiring.ordered(listed | shared))
     if is_mapped:
-        check_pairing(wiring, called, lists)
+        check_pairing(wiring, called, lists, step._slice_size)
         step._lists = tuple(lists)
     step._inputs.check_spelling()
     step._outputs.check_spelling(are_written=True)
@@ -79,13 +79,16 @@ def add_step(
     if not _has_foreseeable_outputs(wiring, step, follows):
         follows = []
     sources = source_steps(wiring, step)
-    extra = _unreached(wiring, step, sources)
+    extra = _unreached(wiring, step, sources, [*shared] if step._slice_size else step._parents)
     searched = None
-    if is_mapped and wiring.checkpoints:
+    if is_mapped and wiring.checkpoints and not step._slice_size:
         from meshflow.tasks.checkpoint_wiring import through_searches  # Few workflows need it.
 
         extra, searched = through_searches(wiring, step, follows, sources, extra)
-    if is_mapped:
+    if step._slice_size:  # Its rows carry no files, so each slice gets these parents whole.
+        step._splits = tuple(parent for parent in splits if parent not in extra)
+        follows = [parent for parent in follows if parent not in extra]
+    elif is_mapped:
         if any(is_map(wiring, each) for each in extra):
             follows = []  # The split must know the rows, to give each its files.
         is_following = any(is_map(wiring, each) for each in follows)
@@ -111,14 +114,14 @@ def _inheritance(wiring: Wiring, arguments: Sequence[Any]) -> "Inheritance | Non
     return inheritance_of(wiring, arguments)
 
 
-def _unreached(wiring: Wiring, step: "Step", sources: Sequence["Step"]) -> list[str]:
-    """The steps whose files it needs, and does not get from its parents. A temporary file may not be on the volume."""
+def _unreached(wiring: Wiring, step: "Step", sources: Sequence["Step"], parents: Sequence[str]) -> list[str]:
+    """The steps whose files it needs, and does not get from `parents`. A temporary file may not be on the volume."""
     names = [each.name for each in sources]
     if wiring.readers or step._temporary:
         from meshflow.tasks.temporary_readers import record_reader  # Few workflows need it.
 
         names += record_reader(wiring, step)
-    reached = {each.name for parent in (step._parents if names else ()) for each in carried_steps(wiring, parent)}
+    reached = {each.name for parent in (parents if names else ()) for each in carried_steps(wiring, parent)}
     return [name for name in dict.fromkeys(names) if name not in reached]
 
 

@@ -126,7 +126,8 @@ def test_slices_are_pipelined_after_any_size():
 
     assert follows(2, 2) == follows(2, 3) == ("double",)
     assert follows(None, 2) == ("double_one",)
-    assert follows(2, None) == ()
+    assert follows(2, None) == ("double",)
+    assert follows(1000, None) == ()
 
 
 @pytest.mark.parametrize("stopped", [[1], [0, 1], [4], [2, 3, 4]])
@@ -148,6 +149,47 @@ def test_slices_of_another_size_have_the_rows_of_plain_python(run_of, kind, firs
     makers = {"tuple": tuple, "array": pandas.Series, "frame": lambda batch: pandas.DataFrame({"n": batch})}
     run = run_of(lambda: task(repr_each, batch_size=second).map(task(makers[kind], batch_size=first).map([*range(11)])))
     assert run.result() == [repr({"n": number} if kind == "frame" else number) for number in range(11)]
+
+
+@pytest.mark.parametrize("kind", ["tuple", "array", "frame"])
+@pytest.mark.parametrize("size", [1, 4, 20, 1000])
+def test_single_rows_after_slices_are_those_of_plain_python(run_of, kind, size):
+    pandas = pytest.importorskip("pandas")
+    makers = {"tuple": tuple, "array": pandas.Series, "frame": lambda batch: pandas.DataFrame({"n": batch})}
+    collect = task(lambda *cells: cells)
+    rows = [*range(11)]
+    run = run_of(lambda: collect.map(task(makers[kind], batch_size=size).map(rows), double_one.map(rows), rows))
+    assert run.result() == [({"n": each} if kind == "frame" else each, 2 * each, each) for each in rows]
+
+
+def test_single_rows_after_slices_have_their_own_labels_and_cache_entries(run_of, mesh):
+    assert run_of(lambda: double_one.map(double.map(ROWS)), cache=True).result() == [0, 4, 8, 12, 16]
+    run = run_of(lambda: double_one.map(double.map([0, 1, 2, 9, 4])), cache=True)
+    assert run.result() == [0, 4, 8, 36, 16]
+    assert executed(mesh) == ["double[1]", "double_one[3]"]
+    assert [row.label for row in run.rows("double_one")] == [f"row={each}" for each in ROWS]
+
+
+def test_a_failed_slice_blocks_only_its_single_rows(client, mesh, project):
+    run = mesh.finish(client.submit(workflow(lambda: double_one.map(picky.map(ROWS, bad=2))), keep_going=True))
+    assert [row.state for row in run.rows("double_one")] == [*["completed"] * 2, *["stopped"] * 2, "completed"]
+
+
+def test_tables_and_steps_follow_single_rows_after_slices(run_of, project):
+    describe = task(lambda number: {"number": number, "kind": number % 4}, name="describe")
+
+    @task(outputs={"out": "$number.txt"})
+    def write(number, out):
+        Path(out).write_text(str(number))
+
+    def flow():
+        rows = describe.map(double.map(ROWS))
+        write.map(rows)
+        return rows.where(kind=2)
+
+    run = run_of(flow, volume=Volume("lab", str(project)))
+    assert [row["number"] for row in run.result()] == [2, 6]
+    assert sorted(int(each.read_text()) for each in project.glob("*.txt")) == [2 * each for each in ROWS]
 
 
 def repr_each(batch):
@@ -218,6 +260,79 @@ def test_inline_maps_have_the_same_rules():
             add.map(ROWS, range(6))
         with pytest.raises(UsageError, match=r"slice one\[0\] \(rows 0-1\)"):
             task(name="one", batch_size=2)(lambda batch: [1]).map(ROWS)
+
+
+# --- declared inputs ---
+
+
+@task(batch_size=2, inputs={"weights": "models/gain.txt"})
+def amplify(batch, weights):
+    return [int(Path(weights).read_text()) * each for each in batch]
+
+
+@pytest.fixture
+def run_in_project(run_of, project):
+    (project / "models").mkdir()
+    (project / "models/gain.txt").write_text("10")
+    return lambda function, **defaults: run_of(function, volume=Volume("lab", str(project)), **defaults)
+
+
+@pytest.mark.parametrize(("before", "after"), [(2, 2), (3, 3), (None, None)])
+def test_slices_get_their_declared_inputs(run_in_project, before, after):
+    run = run_in_project(lambda: doubling(after).map(amplify.map(doubling(before).map(ROWS))))
+    assert run.result() == [40 * each for each in ROWS]
+
+
+def test_a_direct_call_with_inputs_is_not_sliced(run_in_project):
+    assert run_in_project(lambda: amplify(ROWS)).result() == [10 * each for each in ROWS]
+
+
+def test_cached_slices_repeat_only_for_new_inputs(run_in_project, project, mesh):
+    def result():
+        return run_in_project(lambda: amplify.map(ROWS), cache=True).result()
+
+    assert result() == result() == [10 * each for each in ROWS]
+    assert executed(mesh) == []
+    (project / "models/gain.txt").write_text("300")
+    assert result() == [300 * each for each in ROWS]
+
+
+@pytest.mark.parametrize("source", [list, tuple, lambda rows: pytest.importorskip("numpy").array(rows)])
+def test_a_placeholder_stands_for_the_files_of_a_slice(run_in_project, project, source):
+    for number in ROWS:
+        (project / f"{number}.txt").write_text(str(number))
+
+    @task(batch_size=2, inputs=["$paths"])
+    def read(paths):
+        assert sorted(each.name for each in Path().glob("*.txt")) == [*paths]
+        return [int(Path(each).read_text()) for each in paths]
+
+    assert run_in_project(lambda: read.map(source([f"{number}.txt" for number in ROWS]))).result() == ROWS
+
+
+def test_slices_with_inputs_may_be_dictionaries_and_frames(run_in_project):
+    frame = pytest.importorskip("pandas").DataFrame({"x": ROWS})
+    pair = task(lambda part, rows: [*zip(part.x, rows, strict=True)], batch_size=2, inputs=["models/gain.txt"])
+    rows = [{"x": -each} for each in ROWS]
+    assert run_in_project(lambda: pair.map(frame, rows)).result() == [(each, {"x": -each}) for each in ROWS]
+
+
+@pytest.mark.parametrize("is_listed", [False, True], ids=["after", "argument"])
+def test_slices_get_the_files_of_an_earlier_step_without_leftovers(run_in_project, is_listed):
+    @task(outputs=["models/$name.txt"])
+    def train(name):
+        Path(f"models/{name}.txt").write_text("7")
+        return ROWS
+
+    @task(batch_size=2, inputs=["models/*.txt"])
+    def predict(batch):
+        return [sum(int(each.read_text()) for each in Path("models").iterdir()) * row for row in batch]
+
+    def flow():
+        trained = train("new")
+        return predict.map(trained) if is_listed else predict.map(ROWS, after=trained)
+
+    assert run_in_project(flow).result() == [7 * each for each in ROWS]
 
 
 # --- failures ---

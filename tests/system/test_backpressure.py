@@ -34,6 +34,10 @@ def infer(batch):
     note(b"-")
     return batch[0]
 
+@task(batch_size=2)
+def decode_two(numbers):
+    return [*map(decode.function, numbers)]
+
 @task(batch_size=2, concurrency=1)
 def infer_two(batches):
     return [infer.function(batch) for batch in batches]
@@ -43,6 +47,8 @@ FLOWS = {
     "values": f"@workflow\ndef main():\n    return infer.map(decode.map(range({ROWS})))",
     "cached": f"@workflow(cache=True)\ndef main():\n    return infer.map(decode.map(range({ROWS})))",
     "slices": f"@workflow\ndef main():\n    return infer_two.map(decode.map(range({ROWS})))",
+    "rows after slices": f"@workflow\ndef main():\n    return infer.map(decode_two.map(range({ROWS})))",
+    "loop": f"@workflow\ndef main():\n    return [infer(decode(number)) for number in range({ROWS})]",
     "called": (
         f"@workflow\ndef inner():\n    return infer.map(decode.map(range({ROWS})))\n"
         "@task\ndef caller():\n    return inner().result()\n"
