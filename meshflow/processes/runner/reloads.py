@@ -6,15 +6,46 @@ Nothing observes what a load costs. So the notes are for slow tasks that are rep
 import functools
 import sys
 from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from types import FunctionType
 
+from meshflow.attempts.attempt import AttemptEnd, TaskAttempt
 from meshflow.dependencies.literals import own_objects, script_globals
+from meshflow.dependencies.observer import observer
 from meshflow.interpreter import user_code
+from meshflow.models import task_notes
 from meshflow.pickling import reducers
+from meshflow.protocol.jobs import InstanceJob, SingleJob
 from meshflow.protocol.outcomes import Note, Topic
+from meshflow.protocol.records import State
 
 _PLAIN = (type(None), bool, int, float, str, bytes)
 """Such values are counters or flags, and no models."""
+
+
+class SlowTasks:
+    """The tasks and maps that have been slow in this process. The next attempt at each of them is watched."""
+
+    def __init__(self) -> None:
+        self._slow: set[str] = set()
+        self._watched: set[str] = set()
+
+    def add(self, job: SingleJob, name: str) -> None:
+        """The task `name` of this job has been slow."""
+        self._slow.add(job.mapped if isinstance(job, InstanceJob) else job.called.name if job.called else name)
+
+    @contextmanager
+    def watching(self, attempt: TaskAttempt) -> Iterator[None]:
+        """Add a note for each value that the attempt loads again within this block."""
+        if attempt.defined_as not in self._slow or attempt.defined_as in self._watched:
+            yield
+            return
+        self._watched.add(attempt.defined_as)
+        with observer.paused():
+            values = LazyValues(attempt.shared_values)
+        yield
+        for note in values.notes():
+            task_notes.add(note)
 
 
 class LazyValues:
@@ -57,6 +88,12 @@ def _empty_names(table: Mapping[str, object]) -> list[str]:
 
 def _is_filled(value: object) -> bool:
     return bool(value) if type(value) is dict else type(value) not in _PLAIN
+
+
+def is_replaced_between_repeats(job: SingleJob, ended: AttemptEnd) -> bool:
+    """Whether the last task of a process has changed it, and probably more tasks with the same code follow."""
+    is_one_of_many = isinstance(job, InstanceJob) or job.called is not None
+    return is_one_of_many and ended.state is State.COMPLETED and not observer.is_full
 
 
 def replacement_notes(cause: str) -> list[Note]:

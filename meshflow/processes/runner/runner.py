@@ -18,7 +18,6 @@ import os
 import select
 import socket
 import sys
-from collections import Counter
 from collections.abc import Callable, Iterator
 from functools import partial
 from time import time as wall_clock  # A task may replace `time.time`.
@@ -89,6 +88,7 @@ from meshflow.volumes.working_folder import spare
 
 if TYPE_CHECKING:
     from meshflow.processes.runner.call_folder import CallFolder
+    from meshflow.processes.runner.reloads import SlowTasks
 
 _FILES_S = 200e-6
 """After a shorter task that has completed, the search for open files would be a notable part of its cost. The next
@@ -187,8 +187,7 @@ class TaskRunner:
         self._import_log = ImportLog()
         self._meter = Meter()
         self._calls_ended_at = 0.0
-        self._slow_counts = Counter[str]()
-        """How often each task, or the instances of each map, have been slow in this process."""
+        self._slow_tasks: SlowTasks | None = None
         self._workflow_id = RunId("")
         self._dag_name = ""
         """Those of the current job."""
@@ -431,17 +430,13 @@ class TaskRunner:
         return TimedEnd(ended, started_at, ended_at, is_last, client.has_signalled)
 
     def _after_slow_task(self, job: SingleJob, name: str, ended: AttemptEnd, *, is_last: bool) -> AttemptEnd:
-        if isinstance(job, InstanceJob):
-            name = job.mapped
-        elif job.called:
-            name = job.called.name
-        self._slow_counts[name] += 1
-        is_one_of_many = isinstance(job, InstanceJob) or job.called is not None
-        if not (is_last and is_one_of_many and ended.state is _COMPLETED) or observer.is_full:
-            return ended
         from meshflow.processes.runner import reloads  # Few tasks need it.
 
-        return replace(ended, outcome=ended.outcome.with_notes(reloads.replacement_notes(self._taint.cause())))
+        self._slow_tasks = self._slow_tasks or reloads.SlowTasks()
+        self._slow_tasks.add(job, name)
+        if is_last and reloads.is_replaced_between_repeats(job, ended):
+            return replace(ended, outcome=ended.outcome.with_notes(reloads.replacement_notes(self._taint.cause())))
+        return ended
 
     def _discard(self, used: str, started_at: float) -> TimedEnd:
         """The attempt has used the project in a stand-in. Its modules may remember what they have seen there."""
@@ -483,24 +478,13 @@ class TaskRunner:
     def _attempt(self, attempt: TaskAttempt, host: NodeHost) -> AttemptEnd:
         if attempt.job.folders and not task_folders.can_start(attempt, self._link):
             ended = _NO_FOLDER
-        elif self._slow_counts and self._slow_counts[attempt.defined_as] == 1:
-            ended = self._run_watching_lazy_values(attempt, host)
+        elif self._slow_tasks is not None:
+            with self._slow_tasks.watching(attempt):
+                ended = self._run_pipeline(attempt, host)
         else:
             ended = self._run_pipeline(attempt, host)
         if not host.has_executed:
             observer.end()
-        return ended
-
-    def _run_watching_lazy_values(self, attempt: TaskAttempt, host: NodeHost) -> AttemptEnd:
-        """The task was slow before in this process, and may now load the same again."""
-        with observer.paused():
-            from meshflow.processes.runner.reloads import LazyValues  # Few tasks need it.
-
-            values = LazyValues(attempt.shared_values)
-        self._slow_counts[attempt.defined_as] += 1
-        ended = self._run_pipeline(attempt, host)
-        for note in values.notes():
-            task_notes.add(note)
         return ended
 
     def _with_folder_notes(self, ended: AttemptEnd, job: SingleJob, number: int, error_text: str) -> AttemptEnd:
