@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from importlib.machinery import EXTENSION_SUFFIXES
 from types import CodeType
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from meshflow.dependencies import model_parts, states
 from meshflow.dependencies.check import ON_DISK, first_change, own_view
@@ -85,11 +85,14 @@ class ModuleTracker:
         self._retained_states: dict[object, tuple[str, RetainedState]] = {}
         self._before_deferral: dict[object, RetainedState] = {}
         """The states when the running task has deferred its first path."""
+        self._unobserved_caches: dict[int, Any] = {}
         self._retaining_count = 0
         self.active = importer.active
         """The code that these modules come from."""
         self.has_dependencies = False
         """Whether any module passes something on."""
+        self.has_unobserved_calls = False
+        """Whether this process also runs calls that are not observed."""
 
     @property
     def may_retain(self) -> bool:
@@ -173,16 +176,30 @@ class ModuleTracker:
 
     def clear_unobserved_caches(self) -> None:
         """Let those cached functions forget their results that have run while nothing was observed."""
+        self.note_unobserved_caches()
+        if not self._unobserved_caches:
+            return
+        while self._unobserved_caches:
+            self._unobserved_caches.popitem()[1].cache_clear()
+        for _, state in self._retained_states.values():
+            state.take_filled()
+
+    def note_unobserved_caches(self) -> None:
+        """A recording begins, which must not take these results for its own."""
         for _, state in self._retained_states.values():
             for each in state.take_filled():
-                each.cache_clear()
-            state.take_filled()
+                self._unobserved_caches[id(each)] = each
 
     def watch(self) -> None:
         """Take the present state of all modules as the one before the running task has read anything."""
-        for _, state in self._retained_states.values():
-            if state.has_changed:
-                state.reset()
+        for key, (name, state) in self._retained_states.items():
+            if not state.has_changed:
+                continue
+            state.reset()
+            if self.has_unobserved_calls and key is not _FUNCTION:
+                unknown = Dependency(Kind.UNKNOWN, f"an uncached call may have loaded something into {name}")
+                self._retained.setdefault(name, {})[unknown] = None
+                self.has_dependencies = True
         self.watch_new()
 
     def watch_new(self) -> None:
@@ -211,7 +228,10 @@ class ModuleTracker:
         for key, (name, state) in self._retained_states.items():
             since_deferral = self._before_deferral.pop(key, state)
             cached = _kept_by_caches(state, task)
-            changed = _kept_by_variables(name, state, since_deferral, task) if state.has_changed else []
+            changed = []
+            if state.has_changed:
+                changed = _kept_by_variables(name, state, since_deferral, task)
+                state.reset()
             if cached or changed:
                 is_retaining |= self._retain(name, cached, task, is_cached=True)
                 is_retaining |= self._retain(name, changed, task, is_cached=False)

@@ -237,15 +237,22 @@ class Observer:
             yield
             return
         self.listen()
+        self._tracker().note_unobserved_caches()
         self.begin()
         try:
             if function is not None:
                 self.record_function(self, function)
                 self.record_values(())
+            elif self._tracker().has_unobserved_calls:
+                self._watch_modules()
             yield
         finally:
             self.end()
             self._codes.pop(self, None)
+
+    def expect_unobserved_calls(self) -> None:
+        """From now on, nobody knows what a module has loaded if it changes between two recordings."""
+        self._tracker().has_unobserved_calls = True
 
     def begin(self) -> None:
         """Start the recording of a task."""

@@ -260,13 +260,27 @@ def test_a_program_gets_new_weights_from_a_cached_loader_after_a_pause(calm: Rea
     assert output_of(calm, tmp_path, program)[0] == [[2, 20, 200], [3, 30, 300]]
 
 
-def test_a_cached_call_inherits_a_file_that_a_later_uncached_call_has_loaded(tmp_path: Path, mesh: RealMesh) -> None:
-    loader = """
+LATE_LOADERS = {
+    "cached function": """
         import functools, pathlib
         @functools.cache
         def model(name):
             return int(pathlib.Path(name + ".txt").read_text())
-    """
+    """,
+    "global of a module": """
+        import pathlib
+        MODELS = {}
+        def model(name):
+            if name not in MODELS:
+                MODELS[name] = int(pathlib.Path(name + ".txt").read_text())
+            return MODELS[name]
+    """,
+}
+
+
+@pytest.mark.parametrize("kind", LATE_LOADERS)
+def test_a_cached_call_notices_what_a_later_uncached_call_has_loaded(tmp_path: Path, mesh: RealMesh, kind) -> None:
+    loader = LATE_LOADERS[kind]
     program = """
         import json, meshflow, loader
         def score(name):
@@ -274,6 +288,7 @@ def test_a_cached_call_inherits_a_file_that_a_later_uncached_call_has_loaded(tmp
         with meshflow.Client() as client:
             for name in ("first", "first", "second"):
                 client.submit(score, name).result()
+            client.submit(lambda: loader.__name__).result()
             print(json.dumps(client.options(cache=True).submit(score, "second").result()))
     """
     mesh.start("a", slots=1)
@@ -418,3 +433,16 @@ def test_an_edit_of_the_files_of_workers_is_noticed_or_named(calm: RealMesh, tmp
     (first, _), (second, messages) = totals_after_edits(calm, tmp_path, program)
     assert first == 3
     assert second == 6 or "kept results were made with" in messages
+
+
+@pytest.mark.parametrize("method", ["spawn", "forkserver"])
+def test_cached_calls_notice_or_name_an_edit_of_the_files_of_workers(calm: RealMesh, tmp_path: Path, method) -> None:
+    program = f"""
+        import json, meshflow, workers
+        if __name__ == "__main__":
+            with meshflow.Client() as client:
+                print(json.dumps(client.options(cache=True).submit(workers.by_new_pool, {method!r}).result()))
+    """
+    (first, _), (second, messages) = totals_after_edits(calm, tmp_path, program)
+    assert first == 3
+    assert second == 6 or "were made with" in messages

@@ -23,4 +23,7 @@ class ObservedCallee(Callee):
     def _run_first(self, calls: Sequence[Data | ChainedArguments], *more: Any, **keywords: Any) -> list[Result]:
         del self.run
         with observer.for_later_calls(self.function):
-            return self.run(calls, *more, **keywords)
+            results = self.run(calls, *more, **keywords)
+            if observer.is_recording:  # A cached call would have ended the recording with its own.
+                observer.expect_unobserved_calls()
+        return results
