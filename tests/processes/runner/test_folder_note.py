@@ -19,6 +19,7 @@ FAILED = AttemptEnd(State.FAILED, Outcome(Cause.COMMAND_FAILED, "failed"), b"", 
     ("reason", "has_note"),
     [
         ("FileNotFoundError: [Errno 2] No such file or directory: 'gain.txt'", True),
+        ("NoSuchFile: [ONNXRuntimeError] : 3 : NO_SUCHFILE : Load model from m.onnx failed. File doesn't exist", True),
         ("ImportError: libhdf5.so.310: cannot open shared object file: No such file or directory", False),
     ],
 )
