@@ -152,6 +152,27 @@ def test_a_backlog_with_the_results_for_incomplete_groups_would_deadlock(monkeyp
         completed(UNBOUNDED["groups"], 48)
 
 
+def crossed_loops(dag, seed, fetch_s):
+    """Two loops whose results are joined in a random order. Each task of them first waits up to `fetch_s`."""
+    dag.loop("left", "infer")
+    lefts = [name for name in dag.tasks if name.startswith("left")]
+    rights = [name.replace("left", "right") for name in lefts]
+    dag.tasks |= dict.fromkeys(rights, Program(FAST_S, is_large=True))
+    rng = random.Random(seed)
+    rng.shuffle(rights)
+    for left, right in zip(lefts, rights, strict=True):
+        dag.edges.append((right, left.replace("left", "infer")))
+        for name in (left, right) if fetch_s else ():
+            dag.task(f"fetch_{name}", took_s=rng.uniform(0.0, fetch_s)).edges.append((f"fetch_{name}", name))
+    return dag
+
+
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("fetch_s", [0.0, 0.2])
+def test_throttled_stages_that_wait_for_each_other_do_not_deadlock(seed, fetch_s):
+    assert completed(partial(crossed_loops, seed=seed, fetch_s=fetch_s), 100)[0] <= 50
+
+
 def random_dag(rng):
     dag = Dag(24).map("m0")
     for index in range(1, rng.randrange(3, 7)):

@@ -76,6 +76,36 @@ def test_few_results_wait_for_the_slow_map(client, tmp_path, monkeypatch, name):
     assert peak <= ROWS // 2
 
 
+BELOW_LIMIT = f"""
+@task(concurrency=1)
+def late(batch):
+    while Path("../events").read_text().count("+") < {ROWS}:
+        time.sleep(0.05)
+    return batch[0]
+
+@workflow
+def inner():
+    return late.map(decode.map(range({ROWS})))
+
+@task(concurrency=1)
+def caller():
+    return inner().result()
+
+@workflow
+def main():
+    return caller()
+"""
+
+
+def test_a_map_below_a_caller_with_a_limit_does_not_wait_for_its_consumers(client, tmp_path, monkeypatch):
+    project = tmp_path / "project"
+    project.mkdir()
+    monkeypatch.chdir(project)
+    (tmp_path / "events").touch()
+    (project / "flow.py").write_text(HEAD + BELOW_LIMIT)
+    assert client.submit(project / "flow.py").result(timeout=60) == list(range(ROWS))
+
+
 FILES = """
 import time
 from pathlib import Path
