@@ -32,7 +32,9 @@ NOTE_S = 2.0
 
 _MISSING = re.compile(r"FileNotFound|No ?such ?file|not found|does not exist|with (exit )?code", re.IGNORECASE)
 """The `foreign_text` of a failure for which a missing file may be the cause."""
-NO_RELATIVE_FILE = re.compile(r"""(?=.*(No such file|NoSuchFile))(?!.*shared object)(?!.*[\s'"=]/).*\w(\.[A-Za-z]|/\w)""")
+NO_RELATIVE_FILE = re.compile(
+    r"""(?=.*(No such file|NoSuchFile))(?!.*shared object)(?!.*[\s'"=]/).*\w(\.[A-Za-z]|/\w)"""
+)
 """One that misses a file, and names no absolute path. Shared libraries are not searched for in the current folder."""
 _RELATIVE = re.compile(r"""(?<![^\s'"=<>(])[\w.][\w./+-]*""")
 _OF_EARLIER_STEP = "the working folder of an earlier task is gone: it must return loaded data, not a lazy handle"
