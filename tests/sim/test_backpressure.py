@@ -59,6 +59,16 @@ class Dag:
 
 
 LAST = {"is_slow": True, "is_last": True}
+
+
+def loop_of_maps(dag, rows_per_map):
+    count = dag.rows // rows_per_map
+    dag.rows = rows_per_map
+    for suffix in ("", *(f"_{number}" for number in range(2, count + 1))):
+        dag.map(f"decode{suffix}").map(f"infer{suffix}", f"decode{suffix}", **LAST)
+    return dag
+
+
 BOUNDED = {
     "two stages": lambda dag: dag.map("decode").map("infer", "decode", **LAST),
     "three stages": lambda dag: dag.map("read").map("decode", "read").map("infer", "decode", **LAST),
@@ -77,6 +87,8 @@ BOUNDED = {
         dag.task("load", took_s=3.0).map("decode").map("infer", "decode", whole=["load"], **LAST)
     ),
     "loop": lambda dag: dag.loop("decode", "infer"),
+    "loop of small maps": partial(loop_of_maps, rows_per_map=2),
+    "loop of maps": partial(loop_of_maps, rows_per_map=10),
     "loop of three": lambda dag: dag.loop("read", "decode", "infer"),
 }
 UNBOUNDED = {

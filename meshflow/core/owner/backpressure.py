@@ -165,9 +165,11 @@ class Backpressure:
 
     def _may_throttle(self, stage: int) -> bool:
         """It would save nothing if a task needs all results at once."""
-        if self._stages.is_loop(stage):
-            return True
         fold = self._fold
+        if fold.tasks.shapes[stage].splits is None:
+            return True
+        if not fold.is_split(stage):  # It is the first map of a loop, and a later one has begun.
+            return False
         consumers = (child for child in fold.children(stage) if not fold.tasks.shapes[child].is_remover)
         if any(stage not in fold.followed(child) for child in consumers):
             return False

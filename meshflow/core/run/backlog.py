@@ -44,7 +44,7 @@ def tasks_until_consumed(fold: DagRun, stages: Stages, producer: int) -> list[in
     stage = stages.of(producer)
     if stage is None or not result_bytes(fold, producer):
         return []
-    if stages.is_loop(stage) and len(fold.children(producer)) > _MAX_AWAITED:
+    if fold.mapped_of(producer) == producer and len(fold.children(producer)) > _MAX_AWAITED:
         return []
     unstarted = (each for each in _row_consumers(fold, producer) if not _has_started(fold, each))
     found: list[int] = []

@@ -1,4 +1,5 @@
-"""A *stage* is the tasks that do the same for many inputs: the instances of a map, or the tasks of a `for` loop.
+"""A *stage* is the tasks that do the same for many inputs: the instances of a map, the tasks of a `for` loop, or the
+instances of all its maps.
 
 Invariant: the stages have no cycle. The tasks of a loop have the same kind and the same depth in the dag, so a function
 that is called again on its own results begins a new stage.
@@ -17,26 +18,29 @@ class Stages:
 
     def __init__(self, graph: TaskGraph) -> None:
         self._graph = graph
-        alike: dict[tuple[str, int], list[int]] = {}
+        alike: dict[tuple[str, int, bool], list[int]] = {}
         kinds = kinds_of(graph.tasks.names[: graph.defined_count])
-        for task, key in enumerate(zip(kinds, _depths(graph), strict=True)):
-            if graph.tasks.shapes[task].splits is None:
-                alike.setdefault(key, []).append(task)
+        for task, (kind, depth) in enumerate(zip(kinds, _depths(graph), strict=True)):
+            alike.setdefault((kind, depth, self._is_map(task)), []).append(task)
         self._loops = {tasks[0]: tasks for tasks in alike.values() if len(tasks) >= _MIN_LOOP_COUNT}
         self._loop_of = {task: first for first, tasks in self._loops.items() for task in tasks}
 
     def of(self, task: int) -> int | None:
-        """The stage to which a task belongs; None: it has none."""
+        """The stage to which a task belongs; None: it has none, or it only splits lists."""
         mapped = self._graph.mapped_of(task)
-        return self._loop_of.get(task) if mapped == task else mapped
+        if mapped != task:
+            return self._loop_of.get(mapped, mapped)
+        return self._loop_of[task] if task in self._loop_of and not self._is_map(task) else None
 
     def tasks(self, stage: int) -> Sequence[int]:
-        """The instances of its map, or the tasks of its loop."""
-        return self._loops.get(stage) or self._graph.instances(stage)
+        """Those that it has so far."""
+        members = self._loops.get(stage, [stage])
+        if not self._is_map(stage):
+            return members
+        return [instance for mapped in members for instance in self._graph.instances(mapped)]
 
-    def is_loop(self, stage: int) -> bool:
-        """Whether it is no map."""
-        return stage in self._loops
+    def _is_map(self, task: int) -> bool:
+        return self._graph.tasks.shapes[task].splits is not None
 
 
 def _depths(graph: TaskGraph) -> list[int]:
