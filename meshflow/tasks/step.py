@@ -490,9 +490,9 @@ class Step(StagedStep):
             return [each for each in found if not Path(top, "*".join(each.literals)).is_file()]
         return found
 
-    def _note_earlier(self, steps: Sequence["Step"]) -> None:
-        """Keep what tells the leftovers of these earlier steps."""
-        steps = [each for each in steps if each.volume == self.volume]
+    def _note_earlier(self, steps: Sequence["Step"], default: Volume | None = None) -> None:
+        """Keep what tells the leftovers of these earlier steps. `default` is the volume that it may still get."""
+        steps = [each for each in steps if each.volume == (self.volume or default)]
         unnamed = [each for each in steps if any(name.text == ALL for name in each._outputs)]
         self._earlier_written = (*(text for each in steps for text in each._written), *([ALL] if unnamed else ()))
         if read := [name.text for each in unnamed for name in each._inputs if not name.is_one_placeholder]:

@@ -13,6 +13,7 @@ from meshflow.errors import UsageError
 from meshflow.models.task import BaseTask
 from meshflow.models.wiring import Cell, Handle, ValueOf, Wiring, map_leaves
 from meshflow.tasks.call_arguments import check_pairing, wire_argument, wire_lists
+from meshflow.tasks.default_volume import project_volume
 from meshflow.tasks.mapping import inside_lists
 from meshflow.tasks.row_files import MergedMap
 from meshflow.tasks.step_call import StepCall, UniqueOutputs, result_argument
@@ -94,7 +95,7 @@ def add_step(
         is_following = any(is_map(wiring, each) for each in follows)
         step._splits = (*splits, *(each for each in extra if not is_following or each in wiring.checkpoints.values()))
     carried = [] if is_mapped else [parent for parent in step._parents if not is_map(wiring, parent)]
-    step._note_earlier(sources)
+    step._note_earlier(sources, project_volume(wiring.function) if sources and step._lacks_volume else None)
     rivals = tuple(each.name for each in sources if each.name in wiring.rivals)
     wiring.checked_rivals.add(rivals)
     merged = _merged_maps(wiring, step, sources)

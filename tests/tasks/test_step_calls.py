@@ -125,3 +125,11 @@ def test_key_in_the_store_has_the_row_that_a_function_passes_on():
         return step.cache_inputs(step.bind_inputs(MultiTaskData(dataset=TaskData())), None)
 
     assert inputs(1) == inputs(1) != inputs(2)
+
+
+def test_a_merge_that_gets_its_volume_later_knows_the_leftovers() -> None:
+    merge = task(lambda rows: None, name="merge", inputs=["fits/*.json"])
+    with record_wiring("main") as wiring:
+        wiring.function = lambda: None
+        merge(fit.map([{"sample": "a"}]))
+    assert wiring.task("merge")._earlier_written == ("fits/$sample.json",)
