@@ -3,10 +3,12 @@
 Invariant: no row is taken out of a list. So whatever runs has all the inputs that it has in a whole run.
 """
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sized
 from typing import Any
 
+from meshflow.models.slices import results_in
 from meshflow.models.task import BaseTask
+from meshflow.tasks.mapping import slice_size_of
 from meshflow.tasks.signatures import positional_names
 from meshflow.tasks.step_call import CallableStep, is_step
 from meshflow.tasks.wired_task import WiredTask
@@ -46,6 +48,8 @@ def own_rows(task: BaseTask) -> Iterator[Mapping[str, Any]]:
         cells, function = getattr(task, "_row", ()) or task._arguments, getattr(task, "_function", None)
         yield task._keywords
         yield dict(zip(positional_names(function) if function else (), cells, strict=False))
+        if slice_size_of(task) and getattr(task, "_row", ()):
+            cells = [row for cell in cells if isinstance(cell, Sized) for row in results_in(cell)]
         yield from (cell for cell in cells if isinstance(cell, Mapping))
 
 

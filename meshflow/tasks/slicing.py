@@ -23,6 +23,7 @@ from meshflow.pickling.buffers import BorrowedValue
 from meshflow.protocol.graph import instance_name
 from meshflow.protocol.records import Links
 from meshflow.system.memory_file import MemoryFile
+from meshflow.tasks.foresight import Foresight, foreseen
 from meshflow.tasks.mapping import ROW_COUNT_KEY, SLICE_SIZE_KEY, Mappable, Split, columns_of, with_own_streams
 
 
@@ -128,10 +129,22 @@ class Slicing(_Regrouping):
             cells = (waiting.get(parent, part) for parent, part in zip(parents, parts, strict=True))
             rows.append(with_streams(tuple(cells)))
             spans.append(place.span)
+        if not counts:
+            foresight = Foresight([*map(self._foresee, rows)], is_sure=False) if self._foretells else None
+            return Split(rows, {"rows": spans}, foresight, row_count=len(lists[0]))
         if all(size == self._batch_size for size in sizes.values()):
-            return Split(rows, {} if counts else {"rows": spans}, row_count=len(lists[0]))
+            return Split(rows, {}, row_count=len(lists[0]))
         linked = {parent: tuple(numbers) for parent, numbers in links.items()}
         return Split(rows, {"rows": spans}, links=linked, row_count=len(lists[0]))
+
+    def _foresee(self, cells: Sequence[Any]) -> dict[str, Any]:
+        """For each name in the rows of a slice: all its values, for `--only`."""
+        columns: dict[str, list[Any]] = {}
+        for parameter, part in zip(self._column_names(), cells, strict=False):
+            for row in results_in(part):
+                for name, value in row.items() if isinstance(row, Mapping) else [(parameter, row)]:
+                    columns.setdefault(name, []).append(value)
+        return foreseen(columns)
 
     def run(
         self,

@@ -335,6 +335,12 @@ def test_slices_get_the_files_of_an_earlier_step_without_leftovers(run_in_projec
     assert run_in_project(flow).result() == [7 * each for each in ROWS]
 
 
+def test_only_runs_the_slice_of_a_row(client, mesh, project):
+    flow = workflow(lambda: task(repr_each, batch_size=2).map([{"sample": each} for each in "abcde"]))
+    mesh.finish(client.submit(flow, only={"sample": "d"}))
+    assert executed(mesh) == ["repr_each[1]"]
+
+
 # --- failures ---
 
 
