@@ -58,10 +58,11 @@ Stacks = Mapping[Dependency, Sequence[CodeType]]
 class EndedTask(NamedTuple):
     """What a task has used, of which modules may have kept something."""
 
-    run: str
     stacks: Stacks
     inputs: Sequence[Dependency]
     """The declared ones of a step."""
+    earlier_inputs: Sequence[Dependency]
+    """Those of them that earlier steps have made. No task inherits these, because they may be temporary."""
     loops: Sequence[CodeType]
     """The functions that were running when call sites began to defer paths."""
     deferred: Callable[[], list[Dependency]]
@@ -80,8 +81,8 @@ class ModuleTracker:
         self._retained: dict[str, dict[Dependency, None]] = {}
         self._sources: dict[Dependency, bool] = {}
         """What values were loaded from, each with whether a cached function has loaded one."""
-        self._inputs: dict[tuple[str, str], tuple[str, str]] = {}
-        """The same for the inputs of steps: `{(volume, key): (checksum, run)}`."""
+        self._inputs: dict[tuple[str, str], str] = {}
+        """The same for the inputs of steps: `{(volume, key): checksum}`."""
         self._retained_states: dict[object, tuple[str, RetainedState]] = {}
         self._before_deferral: dict[object, RetainedState] = {}
         """The states when the running task has deferred its first path."""
@@ -154,14 +155,10 @@ class ModuleTracker:
         files = [each for each in sources if each.kind in ON_DISK]
         return bool(first_change(files, own_view(code)) or Versions().differences(sources))
 
-    def has_outdated_inputs(self, events: Iterable[Dependency], run: str) -> bool:
-        """Whether a value was loaded in another run from one of the inputs of this step, with another content."""
-        for each in events:
-            if each.kind is Kind.INPUT and (each.detail, each.name) in self._inputs:
-                state, loading_run = self._inputs[each.detail, each.name]
-                if state != each.state and loading_run != run:
-                    return True
-        return False
+    def has_outdated_inputs(self, events: Iterable[Dependency]) -> bool:
+        """Whether a value was loaded from one of the inputs of this step, with another content."""
+        inputs = (each for each in events if each.kind is Kind.INPUT)
+        return any(self._inputs.get((each.detail, each.name), each.state) != each.state for each in inputs)
 
     def clear_caches(self) -> None:
         """Let all cached functions forget their results, in a process that cannot be replaced."""
@@ -241,7 +238,9 @@ class ModuleTracker:
         """Returns whether the module has got a new dependency."""
         for each in events:
             if each.kind is Kind.INPUT:
-                self._inputs.setdefault((each.detail, each.name), (each.state, task.run))
+                self._inputs.setdefault((each.detail, each.name), each.state)
+        earlier = {*task.earlier_inputs}
+        events = [each for each in events if each not in earlier]
         table = self._retained.setdefault(name, {})
         new = [each for each in (*task.loaded_states(events), *events) if _is_inherited(each) and each not in table]
         table |= dict.fromkeys(new)

@@ -22,7 +22,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial, update_wrapper
-from itertools import filterfalse, islice
+from itertools import chain, filterfalse, islice
 from pathlib import PurePath
 from types import CodeType, FrameType, FunctionType, ModuleType
 from typing import TYPE_CHECKING, Any
@@ -225,7 +225,8 @@ class Observer:
 
     def check_inputs(self) -> None:
         """A step has got its inputs. In a task process, raises OutdatedProcess if a value was loaded from old ones."""
-        if importer.provider is not None and self._tracker().has_outdated_inputs(self._events, workflow_of(self._run)):
+        inputs = chain(self._events, self._current.earlier_inputs)
+        if importer.provider is not None and self._tracker().has_outdated_inputs(inputs):
             raise modules.OutdatedProcess
         if self._recording is not None and self._tracker().may_retain:  # A read of an input is no event.
             self._handle(lambda *_: self._watch_modules(), ())
@@ -471,10 +472,11 @@ class Observer:
             may_have_read = recording.has_programs or self._compiled.are_loaded()
             return recording.loaded_states(events, CodeVersion.active()) if may_have_read else ()
 
+        inputs = (each for each in recording.events if each.kind is Kind.INPUT)
         return modules.EndedTask(
-            run=workflow_of(self._run),
             stacks=stacks,
-            inputs=[each for each in recording.events if each.kind is Kind.INPUT] if recording.is_in_step else (),
+            inputs=[*inputs, *recording.earlier_inputs] if recording.is_in_step else (),
+            earlier_inputs=recording.earlier_inputs,
             loops=[code for stack in recording.deferred.stacks.values() for code in stack],
             deferred=partial(file_events.deferred_events, recording),
             loaded_states=loaded_states,

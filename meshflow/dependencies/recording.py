@@ -118,6 +118,8 @@ class Recording:
         """The links that it has made, each with its targets in their order. They may be gone at its end."""
         self.is_in_step = False
         """Whether its own code runs in a working folder."""
+        self.earlier_inputs: Sequence[Dependency] = ()
+        """The inputs of a step that earlier steps have made. They are no events."""
         self.step_writes: set[str] = set()
         """Some paths in a step's working folder that its Python code has written."""
         self.step_lookups: dict[str, None] = {}

@@ -394,6 +394,7 @@ class StagedStep(CallableStep):
             staging.folder(files.inputs, files.outputs, report, scripts) as folder,
             nullcontext() if environments is None else environments.provided(self.name, folder),
         ):
+            observer.recording.earlier_inputs = staging.earlier_inputs
             if files.log is None or self._volume is None:
                 with staging.watching():
                     yield folder, None

@@ -180,6 +180,8 @@ class Staging:
         self._masters: list[_Master] = []
         self.sizes: dict[str, int] = {}
         """The sizes of the inputs and outputs in bytes, by their names, as soon as they exist."""
+        self.earlier_inputs: list[Dependency] = []
+        """The inputs that earlier steps have made. They are in the step's key, and not among its dependencies."""
 
     @contextmanager
     def folder(
@@ -656,6 +658,7 @@ class Staging:
         else:
             when_visible(storage, ref.key, partial(storage.fetch_version, ref, path))
         self._record_input(name, storage, ref.key, path, ref.size, ref.sha256)
+        self.earlier_inputs.append(storage.dependency(Kind.INPUT, ref.key, ref.sha256))
 
     def _links_to(self, storage: Storage, key: str) -> bool:
         """A step that declares an input as an output too is going to change it."""

@@ -446,3 +446,26 @@ def test_cached_calls_notice_or_name_an_edit_of_the_files_of_workers(calm: RealM
     (first, _), (second, messages) = totals_after_edits(calm, tmp_path, program)
     assert first == 3
     assert second == 6 or "were made with" in messages
+
+
+@pytest.mark.parametrize("holder", ["cached", "lazy-global"])
+def test_weights_that_a_step_rewrites_within_a_run_give_new_predictions(calm: RealMesh, tmp_path: Path, holder) -> None:
+    model = "import functools, pathlib\nPATH = 'weights.txt'\nread = lambda path: int(pathlib.Path(path).read_text())\n"
+    program = """
+        import json, pathlib, meshflow, model
+        @meshflow.task(outputs=["weights.txt"])
+        def train(gain):
+            pathlib.Path("weights.txt").write_text(str(gain))
+        @meshflow.task(inputs=["weights.txt"], batch_size=2)
+        def predict(rows):
+            return [model.gain() * row for row in rows]
+        @meshflow.workflow(cache=True)
+        def rounds():
+            found = []
+            for gain in (1, 2, 3):
+                found.append(predict.map([1] * 6, after=train(gain, after=found[-1:])))
+            return found
+        if __name__ == "__main__":
+            print(json.dumps(meshflow.Client().submit(rounds).result()))
+    """
+    assert output_of(calm, tmp_path, program, model=model + HOLDERS[holder])[0] == [[1] * 6, [2] * 6, [3] * 6]
