@@ -13,8 +13,6 @@ class BatchedStep(Slicing, FunctionStep):
     """Calls a function once for each slice of its lists, in a folder with its inputs. A placeholder in an input stands
     for the values of all rows of the slice."""
 
-    _maps_function = True
-
     @classmethod
     def of(cls, step: FunctionStep, batch_size: int) -> Self:
         """A copy of a step without outputs, whose map has slices of this size."""

@@ -9,7 +9,7 @@ from meshflow.models.task import BaseTask
 from meshflow.models.wiring import Handle, PartOf, ValueOf, Wiring, map_leaves
 from meshflow.pickling.pickler import dump_parts
 from meshflow.pickling.run_data import MIN_BYTES
-from meshflow.tasks.mapping import Mappable, as_list, max_rows, slice_size_of
+from meshflow.tasks.mapping import as_list, max_rows, slice_size_of
 
 _ALWAYS_SENDABLE = (int, float, bool, str, type(None), ValueOf)
 
@@ -67,8 +67,8 @@ def follows_slices(wiring: Wiring, lists: Sequence[Any]) -> bool:
 
 
 def _keeps_positions(wiring: Wiring, parent: BaseTask) -> bool:
-    """Whether it is the map of a function, whose rows keep their positions in its result."""
-    if not isinstance(parent, Mappable) or not parent._maps_function:
+    """Whether it is the map of a function or a step, whose rows keep their positions in its result."""
+    if parent.splits is None or parent._job_role == "builtin":
         return False
     return not any(each.skips_failed for each in _maps_up_to(wiring, parent.name))
 

@@ -142,8 +142,6 @@ class DecoratedTask(WiredTask):
 class MappedTask(Mappable, DecoratedTask):
     """Calls a function once for each row of lists that are only known during the run. Each call is a task."""
 
-    _maps_function = True
-
     def __init__(
         self,
         name: str,

@@ -65,8 +65,6 @@ class Mappable(WiredTask):
     _row: tuple[Any, ...] = ()
     _row_files: _Files = MappingProxyType({})
     """The files of the instances that this one follows."""
-    _maps_function = False
-    """Whether it is the map of a `@task` without files."""
     _foretells = False
     """Whether its split passes on a `Foresight`."""
 

@@ -25,6 +25,7 @@ from meshflow.protocol.records import Links
 from meshflow.system.memory_file import MemoryFile
 from meshflow.tasks.foresight import Foresight, foreseen
 from meshflow.tasks.mapping import ROW_COUNT_KEY, SLICE_SIZE_KEY, Mappable, Split, columns_of, with_own_streams
+from meshflow.volumes.output_files import Entries, entries_of
 
 
 class RowRange(NamedTuple):
@@ -69,6 +70,7 @@ class _Regrouping(Mappable):
                 parent: Any = lists[column]
                 rows = _rows_of(instance, parent.task, cell, elements or {})
                 cells[column] = rows if self._slice_size else rows[0]
+                self._row_files = {**self._row_files, **_files_of(parent.task, cell, elements or {})}
         self._row = tuple(cells)
 
 
@@ -204,4 +206,12 @@ def _rows_of(instance: str, parent: str, rows: RowRange, elements: Mapping[str |
             found += results_in(slice_of(whole, max(0, rows.start - first), rows.stop - first))
         else:
             found.append(value)
+    return found
+
+
+def _files_of(parent: str, rows: RowRange, elements: Mapping[str | None, MultiTaskData]) -> Entries:
+    """Those that come with these rows, if they are results of steps."""
+    found: Entries = {}
+    for number in rows.instances:
+        found |= entries_of(elements[instance_name(parent, number)])
     return found

@@ -80,7 +80,8 @@ def add_step(
     if not _has_foreseeable_outputs(wiring, step, follows):
         follows = []
     sources = source_steps(wiring, step)
-    extra = _unreached(wiring, step, sources, [*shared] if step._slice_size else step._parents)
+    carriers = [*shared, *followed_maps(wiring, follows)] if step._slice_size else step._parents
+    extra = _unreached(wiring, step, sources, carriers)
     searched = None
     if is_mapped and wiring.checkpoints and not step._slice_size:
         from meshflow.tasks.checkpoint_wiring import through_searches  # Few workflows need it.

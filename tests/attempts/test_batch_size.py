@@ -335,6 +335,31 @@ def test_slices_get_the_files_of_an_earlier_step_without_leftovers(run_in_projec
     assert run_in_project(flow).result() == [7 * each for each in ROWS]
 
 
+@pytest.mark.parametrize("has_inputs", [False, True])
+def test_cached_slices_after_a_step_notice_its_new_files(run_in_project, project, has_inputs):
+    @task(inputs=["models/gain.txt"], outputs={"frame": "frames/$number.txt"})
+    def write(number, frame):
+        Path(frame).write_text(str(number * int(Path("models/gain.txt").read_text())))
+
+    def read(rows):
+        return [int(Path("." if has_inputs else project, row["frame"]).read_text()) for row in rows]
+
+    def flow():
+        options = {"inputs": ["$frame"]} if has_inputs else {}
+        return task(read, batch_size=2, **options).map(write.map([{"number": each} for each in ROWS]))
+
+    for gain in (10, 300):
+        (project / "models/gain.txt").write_text(str(gain))
+        assert run_in_project(flow, cache=True).result() == [gain * each for each in ROWS]
+
+
+def test_slices_follow_a_step_after_a_table(run_in_project):
+    keep = task(lambda row: row, name="keep", inputs=["models/gain.txt"])
+    numbers = task(lambda rows: [row["number"] for row in rows], name="numbers", batch_size=2)
+    rows = [{"number": each, "kind": each % 2} for each in ROWS]
+    assert run_in_project(lambda: numbers.map(keep.map(give.map(rows).where(kind=0)))).result() == [0, 2, 4]
+
+
 def test_only_runs_the_slice_of_a_row(client, mesh, project):
     flow = workflow(lambda: task(repr_each, batch_size=2).map([{"sample": each} for each in "abcde"]))
     mesh.finish(client.submit(flow, only={"sample": "d"}))

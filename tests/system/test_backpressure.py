@@ -121,9 +121,16 @@ def label(number, signal_file):
         time.sleep(0.05)
     Path(f"labels/{number}.txt").write_text(Path(f"frames/{number}.txt").read_text())
 
+@task(inputs=["frames/$number.txt"], batch_size=3, concurrency=1)
+def read_three(rows, signal_file):
+    while not Path(signal_file).exists():
+        time.sleep(0.05)
+    return [int(Path(f"frames/{row['number']}.txt").read_text()) for row in rows]
+
 @workflow
-def main(signal_file: str):
-    label.map(write.map([{"number": number} for number in range(50)]), signal_file=signal_file)
+def main(signal_file: str, has_slices: bool = False):
+    rows = write.map([{"number": number} for number in range(50)])
+    return (read_three if has_slices else label).map(rows, signal_file=signal_file)
 """
 
 
@@ -138,3 +145,16 @@ def test_temporary_files_throttle_their_step_and_explain_says_so(client, tmp_pat
     (tmp_path / "go").touch()
     run.result()
     assert [int((project / f"labels/{number}.txt").read_text()) for number in range(50)] == list(range(50))
+
+
+def test_temporary_files_throttle_their_step_before_slices(client, tmp_path, monkeypatch):
+    project = tmp_path / "project"
+    project.mkdir()
+    monkeypatch.chdir(project)
+    (project / "flow.py").write_text(FILES)
+    run = client.submit(project / "flow.py", {"signal_file": str(tmp_path / "go"), "has_slices": True})
+    eventually(lambda: "until a slower step has taken" in "".join(run.explain().lines()), "the map is throttled")
+    assert len([*project.glob("frames/*")]) <= 45
+    (tmp_path / "go").touch()
+    assert run.result() == list(range(50))
+    assert not [*project.glob("frames/*")]
