@@ -30,7 +30,8 @@ from meshflow.system.memory_file import MemoryFile
 from meshflow.tasks.asked_rows import is_asked
 from meshflow.tasks.function_task import DecoratedTask
 from meshflow.tasks.mapping import Mappable
-from meshflow.tasks.step_call import CallableStep, is_step
+from meshflow.tasks.step_call import CallableStep
+from meshflow.tasks.step_type import is_step
 from meshflow.tasks.temporary_files import lacking, made_by
 
 MUST_RUN = AttemptEnd(State.QUEUED, Outcome(Cause.DECLINED), b"", None, temporary=Temporary())

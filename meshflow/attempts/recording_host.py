@@ -13,7 +13,8 @@ from meshflow.protocol.jobs import InstanceJob, SingleJob, TaskJob
 from meshflow.protocol.outcomes import PLAIN, Outcome
 from meshflow.protocol.structs import replace
 from meshflow.tasks.mapping import Split
-from meshflow.tasks.step_call import CallableStep, is_step
+from meshflow.tasks.step_call import CallableStep
+from meshflow.tasks.step_type import is_step
 
 if TYPE_CHECKING:
     from meshflow.attempts.reuse import Miss

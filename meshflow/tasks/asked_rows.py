@@ -10,7 +10,8 @@ from meshflow.models.slices import results_in
 from meshflow.models.task import BaseTask
 from meshflow.tasks.mapping import slice_size_of
 from meshflow.tasks.signatures import positional_names
-from meshflow.tasks.step_call import CallableStep, is_step
+from meshflow.tasks.step_call import CallableStep
+from meshflow.tasks.step_type import is_step
 from meshflow.tasks.wired_task import WiredTask
 
 

@@ -13,7 +13,7 @@ import logging
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, ClassVar, TypeGuard
+from typing import TYPE_CHECKING, Any, ClassVar
 
 from meshflow.errors import StopTask, UsageError
 from meshflow.models import task_notes
@@ -37,7 +37,6 @@ from meshflow.volumes.volume import Volume
 
 if TYPE_CHECKING:
     from meshflow.tasks.checkpoint_inputs import Inheritance, SearchedFiles
-    from meshflow.tasks.step import Step
     from meshflow.volumes.storage import Storage
 
 _log = logging.getLogger(__name__)
@@ -306,13 +305,6 @@ class CallableStep(Mappable):
         if temporary := {*self._temporary_names}:
             result[TEMPORARY_KEY] = {name: files for (_, _, name), files in own.items() if name in temporary}
         return super()._finalize_result(Action(MultiTaskData(dataset=TaskData(result)), limit=action.limit))
-
-
-def is_step(task: CallableStep) -> TypeGuard["Step"]:
-    """Whether it is no operation on tables."""
-    from meshflow.tasks.step import Step  # Processes that run no steps do not need it.
-
-    return isinstance(task, Step)
 
 
 def result_argument(task: str, name: str) -> UsageError:
