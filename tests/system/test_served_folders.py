@@ -58,9 +58,12 @@ class Project:
             (self.on(host) / name).parent.mkdir(parents=True, exist_ok=True)
             (self.on(host) / name).write_text(HEAD + text if name == "flow.py" else text)
 
-    def meshflow(self, *words, host="home", code=0):
+    def meshflow(self, *words, **options):
+        return self.python("-m", "meshflow", *words, **options)
+
+    def python(self, *words, host="home", code=0):
         machine = self.hosts[host]
-        command = ["env", "-C", self.path, machine.python, "-m", "meshflow", *words]
+        command = ["env", "-C", self.path, machine.python, *words]
         with machine.start(*command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
             try:
                 said, _ = process.communicate(timeout=PATIENCE_S)
@@ -178,6 +181,21 @@ def flow():
     project.write({"readme": "", f"{scratch}/frame": "of other"}, "other")
     project.submit()
     assert (project.on("other") / scratch / "out").read_text() == "of other"
+
+
+@pytest.mark.parametrize("words", [["flow.py"], ["-c", "exec(open('flow.py').read())"]], ids=["file", "prompt"])
+def test_a_program_gives_its_own_weights_to_the_only_host_that_can_run_its_step(project, words):
+    flow = """
+@task(inputs=["weights"], batch_size=2, queue="other")
+def predict(rows):
+    return [int(Path("weights").read_text()) * row for row in rows]
+
+with Client() as client:
+    print(client.submit(workflow(lambda: predict.map([1, 2, 3]))).result())
+"""
+    project.write({"flow.py": flow, "weights": "2"})
+    project.write({"flow.py": flow, "weights": "-1"}, "other")
+    assert project.python(*words).strip() == "[2, 4, 6]"
 
 
 def test_values_as_files_are_served_and_an_absolute_path_into_a_copy_is_refused(project):

@@ -53,7 +53,7 @@ def with_folders(
         mesh._request_status()  # Nodes may have come and gone.
     folders = []
     for path, uses in by_path.items():
-        is_project = submission.source.startswith(f"{path}/")
+        is_project = _code_path(submission).startswith(f"{path}/")
         search = _Search(mesh, path, uses, origin, is_project=is_project, is_dry=is_dry)
         if path in before:
             folders.append(search.renewed(before[path]))
@@ -62,6 +62,14 @@ def with_folders(
     dags = {name: replace(dag, spec=replace(dag.spec, folders=(*folders,))) for name, dag in submission.dags.items()}
     spec = replace(submission.spec, folders=(*folders,), origin_host=origin)
     return dataclasses.replace(submission, spec=spec, dags=dags)
+
+
+def _code_path(submission: Submission) -> str:
+    """The file that defines the workflow; for a notebook or a prompt, the current folder. Empty: it is unknown."""
+    submitted = submission.spec.submitted
+    if submission.source or submitted is None:
+        return submission.source
+    return os.path.realpath(submitted.path) if submitted.path else os.path.join(submitted.loaded_in, "")
 
 
 def with_loader_folders(
