@@ -469,3 +469,16 @@ def test_weights_that_a_step_rewrites_within_a_run_give_new_predictions(calm: Re
             print(json.dumps(meshflow.Client().submit(rounds).result()))
     """
     assert output_of(calm, tmp_path, program, model=model + HOLDERS[holder])[0] == [[1] * 6, [2] * 6, [3] * 6]
+
+
+def test_later_calls_in_a_process_can_spawn_workers_that_import_the_program(calm: RealMesh, tmp_path: Path) -> None:
+    program = """
+        import concurrent.futures, json, multiprocessing, meshflow, workers
+        def total():
+            with concurrent.futures.ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
+                return sum(pool.map(workers.read, range(3)))
+        if __name__ == "__main__":
+            with meshflow.Client() as client:
+                print(json.dumps([client.submit(total).result() for _ in range(3)]))
+    """
+    assert next(totals_after_edits(calm, tmp_path, program))[0] == [3, 3, 3]

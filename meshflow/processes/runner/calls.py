@@ -153,6 +153,8 @@ class Callees:
             assert code is not None, digest
             folder = folder_of(digest)
             callee = self._callees[digest] = ObservedCallee(code, b"" if folder == self._folder else folder, data)
+            if self._state is not None:
+                self._state.save_path()
         if (
             may_move
             and self._state is not None
