@@ -15,7 +15,7 @@ from meshflow.dependencies.observer import observer
 from meshflow.dependencies.paths import dependency_name
 from meshflow.packing.calls import Result, remote_folder_of
 from meshflow.processes.runner.calls import Callees, batch_end
-from meshflow.processes.runner.folder_note import PATH_EVENTS, may_name, missing_paths
+from meshflow.processes.runner.folder_note import PATH_EVENTS, error_texts, may_name, missing_paths
 from meshflow.processes.runner.own_files import configured_notes, disk_notes
 from meshflow.processes.runner.project_guard import NeedsProject, ProjectGuard, roots_of
 from meshflow.processes.runner.reset import ProcessState
@@ -115,7 +115,7 @@ class CallFolder:
             if self._misses_node_file(results, lambda path: path.partition("/")[0] in guard.stand_in.names):
                 self.is_spent = True
                 return _returned(is_in_node_folder=True)
-            for text in _error_texts(results):
+            for text in error_texts(results):
                 guard.note_failure(text)
             ended = batch_end(job, results)
             guard.check_result(ended.value if isinstance(ended.value, bytes) else ended.earlier_results)
@@ -153,7 +153,7 @@ class CallFolder:
 
     def _misses_node_file(self, results: list[Result], is_in_project: Callable[[str], bool]) -> bool:
         """Whether a call has failed for a relative path that only the folder of the node has."""
-        paths = (path for text in _error_texts(results) for path in missing_paths(text))
+        paths = (path for text in error_texts(results) for path in missing_paths(text))
         return any(os.path.exists(f"{self._start.node_folder}/{path}") and not is_in_project(path) for path in paths)
 
 
@@ -190,10 +190,6 @@ def _paths_in_arguments(job: BatchJob, starts: tuple[str, ...]) -> Iterator[str]
     for start in map(os.fsencode, starts):
         for data in [each for each in job.calls if start in each]:
             yield from map(os.fsdecode, re.findall(re.escape(start) + _REST_OF_PATH, data))
-
-
-def _error_texts(results: list[Result]) -> list[str]:
-    return [str(each[1]) for each in results if type(each) is list]
 
 
 def _returned(file: str = "", *, is_in_node_folder: bool = False) -> AttemptEnd:

@@ -113,7 +113,7 @@ class Callees:
         if client is not None:
             limited.announce_call(digest, job.needs, client)
         results = callee.run(calls, number, cells, max_bytes=_max_bytes(job))
-        self._folder_check.end()
+        self._folder_check.end(results)
         return results
 
     def function_of(self, digest: str) -> object:

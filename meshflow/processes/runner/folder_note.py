@@ -17,7 +17,7 @@ from meshflow.dependencies.paths import WORKING_FOLDER
 from meshflow.dependencies.states import file_state_like
 from meshflow.errors import MeshflowError
 from meshflow.ids import RunId
-from meshflow.packing.calls import remote_folder_of
+from meshflow.packing.calls import Result, remote_folder_of
 from meshflow.protocol import wire
 from meshflow.protocol.dependencies import INCIDENTAL, POSSIBLE, Dependency, Kind, decode, may_have
 from meshflow.protocol.graph import WorkflowSpec
@@ -45,6 +45,11 @@ def missing_paths(error_text: str) -> list[str]:
     """The relative paths that a failure with this `foreign_text` may have missed."""
     words = _RELATIVE.findall(error_text) if _MISSING.search(error_text) else ()
     return [word for word in words if "." in word.strip(".") or "/" in word or f"'{word}'" in error_text]
+
+
+def error_texts(results: Sequence[Result]) -> list[str]:
+    """The messages of the calls that have failed."""
+    return [str(each[1]) for each in results if type(each) is list]
 
 
 def may_name(record: bytes, start: str) -> bool:
@@ -91,8 +96,10 @@ class CallCheck:
         elif any(not os.path.isabs(path) and os.path.isfile(path) for path in paths_in([function], has_code=True)):
             self._tell()
 
-    def end(self) -> None:
-        """They have ended."""
+    def end(self, results: Sequence[Result]) -> None:
+        """They have ended. Compiled code that misses a file gives only an error."""
+        if self._users and any(map(NO_RELATIVE_FILE.match, error_texts(results))):
+            self._tell()
         self._users = ""
 
     def _on_event(self, event: str, arguments: tuple[Any, ...]) -> None:

@@ -6,7 +6,9 @@ import pytest
 
 from meshflow.attempts.attempt import AttemptEnd
 from meshflow.ids import RunId
-from meshflow.processes.runner.folder_note import FolderCheck
+from meshflow.packing.calls import Callee, dump_function
+from meshflow.pickling.pickler import dumps
+from meshflow.processes.runner.folder_note import CallCheck, FolderCheck
 from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State
 from meshflow.system.error_analysis import foreign_text
@@ -49,3 +51,13 @@ def test_a_file_in_the_folder_of_an_earlier_step_is_named_as_the_cause(is_staged
     reason = "FileNotFoundError: [Errno 2] No such file or directory: '/tmp/meshflow-step-5d3c/nc/2001.nc'"
     outcome = FolderCheck("/node").apply(FAILED, "", RunId("run"), id, error_text="" if is_staged else reason)
     assert ("working folder of an earlier task" in outcome.summary) != is_staged
+
+
+def test_a_call_whose_compiled_code_misses_a_file_is_told_its_folder(capsys: pytest.CaptureFixture[str]) -> None:
+    def load():
+        raise type("NoSuchFile", (Exception,), {})("Load model from m.onnx failed. File doesn't exist")
+
+    check = CallCheck("/node")
+    check._users = "/project"
+    check.end(Callee(dump_function(load, b"", [])[1]).run([dumps(((), {}))]))
+    assert "/node (the folder of their node, not /project" in capsys.readouterr().err
