@@ -3,6 +3,7 @@
 import random
 from collections import Counter
 from functools import partial
+from itertools import pairwise
 
 import pytest
 
@@ -69,7 +70,16 @@ def loop_of_maps(dag, rows_per_map):
     return dag
 
 
+def running_total(dag):
+    """Each `infer` needs the one before it, and the first `decode` is late."""
+    dag.loop("decode", "infer")
+    dag.tasks["decode"] = Program(1.0, is_large=True)
+    dag.edges[:0] = pairwise(name for name in dag.tasks if name.startswith("infer"))
+    return dag
+
+
 BOUNDED = {
+    "running total": running_total,
     "two stages": lambda dag: dag.map("decode").map("infer", "decode", **LAST),
     "three stages": lambda dag: dag.map("read").map("decode", "read").map("infer", "decode", **LAST),
     "slow middle": lambda dag: (

@@ -79,11 +79,12 @@ def _has_started(fold: DagRun, task: int) -> bool:
 
 
 def _with_awaited(fold: DagRun, stages: Stages, consumer: int, stage: int) -> list[int]:
-    """Empty: it may wait for a task of `stage`, for a person, or for any later step."""
+    """Empty: it may wait for an unstarted task of `stage`, for a person, or for any later step."""
     tasks = [consumer]
     for task in tasks:
         shape = fold.tasks.shapes[task]
-        if stage in (task, stages.of(task)) or shape.wait_name or shape.is_remover or task in fold.calls.callers:
+        needs_release = task not in fold.started_on if stages.of(task) == stage else task == stage
+        if needs_release or shape.wait_name or shape.is_remover or task in fold.calls.callers:
             return []
         awaited = [] if fold.is_open(task) else fold.awaited(task, _MAX_AWAITED)
         if len(awaited) < fold.pending_count(task) or len(tasks) > _MAX_AWAITED:
