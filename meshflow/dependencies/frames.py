@@ -94,7 +94,7 @@ def is_observed(frame: FrameType | None) -> bool:
         module = module_of(each)
         if module.startswith(_IMPORT_MACHINERY) or (module.startswith(_UNOBSERVED) and not _calls_user_code(each)):
             return False
-        if module == "pdb" and is_standard(each):  # It looks for its settings.
+        if module in ("pdb", "inspect") and is_standard(each):  # They look for settings and for source code.
             return False
         if module.startswith("meshflow.config."):  # It reads for its caller.
             return not _reader_of(each).startswith(_FINDING_MESH)

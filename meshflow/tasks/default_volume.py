@@ -1,9 +1,10 @@
 """Makes the project folder the volume of the steps that need a volume and have none.
 
-A step that only reads absolute paths, or the outputs of steps on other volumes, needs no volume and gets none.
+A step that only reads paths outside the project, or the outputs of steps on other volumes, gets none.
 """
 
 from collections.abc import Mapping, Sequence
+from pathlib import PurePath
 from typing import TYPE_CHECKING
 
 from meshflow.sources.project import project_folder
@@ -32,6 +33,20 @@ def set_default_volume(steps: Sequence["Step"], arguments: Mapping[str, object],
     for step in lacking:
         if step._needs_volume or (is_in_use and not elsewhere) or _reads_project(step, arguments, elsewhere):
             step._volume = project_volume(function)
+        elif not elsewhere and any(path.startswith(f"{folder}/") for path in _first_inputs(step, arguments)):
+            step._volume = project_volume(function)
+            step._anchor_names()
+
+
+def _first_inputs(step: "Step", arguments: Mapping[str, object]) -> list[str]:
+    """Its inputs as far as they are known, for a map those of the first row."""
+    cells = [
+        next(iter(each), None) if isinstance(each, list | tuple) else each for each in step._lists or step._arguments
+    ]
+    values = dict(zip(step._column_names(), cells, strict=False))
+    values |= {name: value for row in cells if type(row) is dict for name, value in row.items()}
+    paths = {name: value for name, value in values.items() if isinstance(value, str | PurePath)}
+    return [key for name in step._inputs for key in name.static_keys(step._known_values(arguments) | paths)]
 
 
 def _reads_project(step: "Step", arguments: Mapping[str, object], elsewhere: Sequence[Pattern]) -> bool:

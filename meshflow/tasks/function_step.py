@@ -111,6 +111,8 @@ class FunctionStep(Step):
         present = {"store": store, "signal": signal, "context": context}
         injected = {name: present[name] for name in injected_of(self._function)}
         observer.recording.is_in_step = self.has_files
+        if files.respelt:  # The function does not get the paths of the originals.
+            observer.record_values((self._function, bound.arguments), is_staged=True, is_row=bool(self._row))
         with (
             self._staged(data, store, files) as (folder, log),
             chdir(folder) if folder else nullcontext(),

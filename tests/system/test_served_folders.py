@@ -451,3 +451,36 @@ def test_retry_warns_on_a_host_with_a_copy(project):
     project.submit(code=3)
     assert "another folder on other" in project.meshflow("retry", "@last", "--dry-run", host="other")
     assert "another folder" not in project.meshflow("retry", "@last", "--dry-run")
+
+
+def test_a_step_on_another_host_may_inspect_its_stack_as_the_import_of_torch_does(project):
+    flow = """
+import inspect
+@task(inputs=["weights"], outputs=["out"], queue="other")
+def predict():
+    Path("out").write_text(inspect.stack()[0].function)
+@workflow
+def flow():
+    predict()
+"""
+    project.write({"flow.py": flow, "weights": "2"})
+    project.submit()
+    assert project.files()["out"] == "predict"
+
+
+@pytest.mark.parametrize("size", [None, 2])
+def test_declared_absolute_paths_into_the_project_are_served(project, size):
+    flow = f"""
+import numpy
+@task(inputs=["$paths"], queue="other", batch_size={size})
+def read(paths):
+    return [int(numpy.loadtxt(each)) for each in paths] if {size} else int(numpy.loadtxt(paths))
+@workflow
+def flow():
+    return read.map(sorted(Path(__file__).parent.glob("raw/*")))
+with Client() as client:
+    print(client.submit(flow).result())
+"""
+    project.write({"flow.py": flow, "raw/a": "1", "raw/b": "2"})
+    project.write({"raw/a": "-1", "raw/b": "-2"}, "other")
+    assert project.python("flow.py").strip() == "[1, 2]"
