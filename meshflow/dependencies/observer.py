@@ -866,10 +866,11 @@ class Observer:
         built = [code.path_of(each.name) for each in recording.events[count:] if each.state == REFERENCED]
         for module in map(sys.modules.get, filterfalse(self._tracker().is_known, names)):
             if type(module) is ModuleType:
-                start = len(recording.events)
+                named = Recording()  # The other one has no new event for a path that was joined.
                 for path in files_of_import(module, built):
                     file_events.record_path(recording, path)
-                recording.events += [*recording.loaded_states(recording.events[start:], code)]
+                    file_events.record_path(named, path)
+                recording.events += [*recording.loaded_states(named.events, code)]
 
     def _on_installed_import(self, frame: FrameType | None, statement: _Import, package: str) -> None:
         """Only the imports of the user's code, and those for unpickling, make a package's version a dependency."""

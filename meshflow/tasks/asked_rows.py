@@ -8,7 +8,7 @@ from typing import Any
 
 from meshflow.models.slices import results_in
 from meshflow.models.task import BaseTask
-from meshflow.tasks.mapping import slice_size_of
+from meshflow.tasks.mapping import Mappable, slice_size_of
 from meshflow.tasks.signatures import positional_names
 from meshflow.tasks.step_call import CallableStep
 from meshflow.tasks.step_type import is_step
@@ -49,7 +49,7 @@ def own_rows(task: BaseTask) -> Iterator[Mapping[str, Any]]:
         cells, function = getattr(task, "_row", ()) or task._arguments, getattr(task, "_function", None)
         yield task._keywords
         yield dict(zip(positional_names(function) if function else (), cells, strict=False))
-        if slice_size_of(task) and getattr(task, "_row", ()):
+        if isinstance(task, Mappable) and task._row and slice_size_of(task):
             cells = [row for cell in cells if isinstance(cell, Sized) for row in results_in(cell)]
         yield from (cell for cell in cells if isinstance(cell, Mapping))
 

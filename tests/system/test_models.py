@@ -154,6 +154,7 @@ QUICK = (
     "tasks-global-late-import-compiled-global-cache",
     "tasks-object-script-compiled-literal-cache",
     "warm-cached-script-compiled-global-cache",
+    "warm-global-late-import-compiled-joined-no_cache",
     "warm-lazy-global-module-python-joined-no_cache",
     "calls-cached-script-python-joined-cache",
     "calls-object-module-compiled-joined-cache",
