@@ -1,10 +1,12 @@
 """A called task may clean up for the calls that its caller has made before it."""
 
+from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
 
 from meshflow.errors import UsageError
+from meshflow.processes.runner.own_cleanup import cleanup_in_callee
 from meshflow.protocol.outcomes import Topic
 from meshflow.protocol.records import State
 from tests.restarts.programs import HEADER, LEAVES, open_tasks
@@ -393,3 +395,11 @@ def test_a_new_owner_reports_a_cancelled_task_that_still_runs(story):
     (story.ledger.folder / "ended").touch()
     assert story.finish() is State.COMPLETED
     assert "may have begun before these cancelled tasks had ended: 'expose'" in story.warnings
+
+
+def test_a_dataclass_is_no_cleanup():
+    @dataclass
+    class Reading:
+        numbers: list
+
+    assert cleanup_in_callee(lambda: Reading([1])) == ""

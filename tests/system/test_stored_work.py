@@ -155,6 +155,8 @@ def check_sums(run: RunHandle, scan: int, format: int) -> None:
     assert {*printed(completed(run))} == {line for line, since in lines.items() if format >= since}
 
 
+# If a failure stopped a caller, earlier formats stored this false note, which a retry repeats.
+@pytest.mark.filterwarnings("ignore:A task may have cleaned up in its own code, at line .* of (dataclasses|reprlib).py")
 @pytest.mark.parametrize(
     ("commit", "format"), [*RELEASES.items(), *(pytest.param(*each, marks=LONG) for each in BETWEEN.items())]
 )

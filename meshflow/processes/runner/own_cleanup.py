@@ -219,6 +219,7 @@ def cleanup_in_callee(function: object) -> str:
 
 def analysis_of(functions: Sequence[FunctionType]) -> OwnCleanups:
     """For a task that may run these functions in its own process."""
+    functions = [each for each in functions if each.__name__ != "__repr__"]  # That of a dataclass has a `finally`.
     callees = frozenset(name for each in functions for name in names_of_callees(each))
     return _shared_analysis(tuple(each.__code__ for each in functions), callees)
 
