@@ -67,6 +67,8 @@ class Backpressure:
         self._slot_count = slot_count
         self._backlogs: dict[int, Backlog] = {}
         self._windows: dict[int, _Window] = {}
+        self._restricted: dict[int, bool] = {}
+        """The answers of `_has_restricted_consumer`."""
         self._dependents: dict[int, dict[int, None]] = {}
         """For each task: the producers whose results leave the backlog only after it."""
         self._needed: dict[int, None] = {}
@@ -167,7 +169,7 @@ class Backpressure:
         """It would save nothing if a task needs all results at once."""
         fold = self._fold
         if fold.tasks.shapes[stage].splits is None:
-            return True
+            return self._has_restricted_consumer(stage)
         if not fold.is_split(stage):  # It is the first map of a loop, and a later one has begun.
             return False
         consumers = (child for child in fold.children(stage) if not fold.tasks.shapes[child].is_remover)
@@ -175,6 +177,14 @@ class Backpressure:
             return False
         callers = [(each, fold.tasks.shapes[each]) for each in callers_of(fold.calls, stage)]
         return not any(shape.limit or fold.needs.of(each, shape) != NO_NEEDS for each, shape in callers)  # invariant 3
+
+    def _has_restricted_consumer(self, loop: int) -> bool:
+        """Otherwise the order of the tasks bounds the memory, and a window would only spoil their locality."""
+        if loop not in self._restricted:
+            shapes = self._fold.tasks.shapes
+            later = (shapes[task] for task in self._fold.later_steps(loop))
+            self._restricted[loop] = any(each.limit or each.needs or each.queue != shapes[loop].queue for each in later)
+        return self._restricted[loop]
 
     def hold_back(self, tasks: Sequence[int]) -> dict[int, None]:
         """Those of these ready tasks that must wait for `release`."""
