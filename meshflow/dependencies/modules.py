@@ -5,7 +5,7 @@ of its import, and of all that it has kept since. Cached functions of a script, 
 globals, keep values in the same way, and count as modules here.
 
 Invariant: an inherited file has the state of the time when it was loaded. So a result of old weights is never taken for
-one of new weights. A process whose values are outdated is replaced before the next run (`has_outdated_values`).
+one of new weights. A process whose values are outdated is replaced before the next run (`loaded_files.py`).
 """
 
 import os
@@ -17,12 +17,11 @@ from types import CodeType
 from typing import Any, NamedTuple
 
 from meshflow.dependencies import model_parts, states
-from meshflow.dependencies.check import ON_DISK, first_change, own_view
 from meshflow.dependencies.literals import script_globals
+from meshflow.dependencies.loaded_files import LoadedFiles
 from meshflow.dependencies.paths import CodeVersion, dependency_name, module_at
 from meshflow.dependencies.recording import REFERENCED
 from meshflow.dependencies.retained_state import RetainedState, code_location, texts_of_cache
-from meshflow.dependencies.versions import Versions
 from meshflow.interpreter.loaded_modules import file_of, spec_of
 from meshflow.pickling import reducers
 from meshflow.protocol.dependencies import MODEL, POSSIBLE, Dependency, Kind
@@ -79,10 +78,7 @@ class ModuleTracker:
         """The name in records for the file of each module of the user."""
         self._imports: dict[str, dict[Dependency, None]] = {}
         self._retained: dict[str, dict[Dependency, None]] = {}
-        self._sources: dict[Dependency, bool] = {}
-        """What values were loaded from, each with whether a cached function has loaded one."""
-        self._inputs: dict[tuple[str, str], str] = {}
-        """The same for the inputs of steps: `{(volume, key): checksum}`."""
+        self.loaded = LoadedFiles()
         self._retained_states: dict[object, tuple[str, RetainedState]] = {}
         self._before_deferral: dict[object, RetainedState] = {}
         """The states when the running task has deferred its first path."""
@@ -149,27 +145,15 @@ class ModuleTracker:
         """Its call has ended."""
         self._retained_states.pop(_FUNCTION, None)
 
-    def has_outdated_values(self, code: CodeVersion, *, only_cached: bool) -> bool:
-        """Whether anything has changed from which a value was loaded; `only_cached`: by a cached function."""
-        sources = [each for each, is_cached in self._sources.items() if is_cached or not only_cached]
-        files = [each for each in sources if each.kind in ON_DISK]
-        return bool(first_change(files, own_view(code)) or Versions().differences(sources))
-
-    def has_outdated_inputs(self, events: Iterable[Dependency]) -> bool:
-        """Whether a value was loaded from one of the inputs of this step, with another content."""
-        inputs = (each for each in events if each.kind is Kind.INPUT)
-        return any(self._inputs.get((each.detail, each.name), each.state) != each.state for each in inputs)
-
     def clear_caches(self) -> None:
-        """Let all cached functions forget their results, in a process that cannot be replaced."""
+        """Let all cached functions forget their results."""
         for _, state in self._retained_states.values():
             for each in state.caches:
                 each.cache_clear()
             state.take_filled()
-        cached = {each for each, is_cached in self._sources.items() if is_cached}
-        self._sources = {each: False for each in self._sources if each not in cached}
+        forgotten = self.loaded.forget_caches()
         for name, table in self._retained.items():
-            self._retained[name] = {each: None for each in table if each not in cached}
+            self._retained[name] = {each: None for each in table if each not in forgotten}
 
     def clear_unobserved_caches(self) -> None:
         """Let those cached functions forget their results that have run while nothing was observed."""
@@ -238,20 +222,20 @@ class ModuleTracker:
         """Returns whether the module has got a new dependency."""
         for each in events:
             if each.kind is Kind.INPUT:
-                self._inputs.setdefault((each.detail, each.name), each.state)
+                self.loaded.add_input(each)
         earlier = {*task.earlier_inputs}
         events = [each for each in events if each not in earlier]
         table = self._retained.setdefault(name, {})
-        new = [each for each in (*task.loaded_states(events), *events) if _is_inherited(each) and each not in table]
+        kept = [*filter(_is_inherited, (*task.loaded_states(events), *events))]
+        new = [each for each in kept if each not in table]
         table |= dict.fromkeys(new)
-        self._add_sources(new, is_cached=is_cached)
+        self._add_sources(kept, is_cached=is_cached)
         self.has_dependencies |= bool(new)
         return bool(new)
 
     def _add_sources(self, events: Iterable[Dependency], *, is_cached: bool) -> None:
-        for each in events:
-            if each.state != REFERENCED and not is_import(each):
-                self._sources[each] = is_cached or self._sources.get(each, False)
+        sources = (each for each in events if each.state != REFERENCED and not is_import(each))
+        self.loaded.add(sources, is_cached=is_cached)
 
     def inherited(self, events: Iterable[Dependency], code: CodeVersion) -> list[Dependency]:
         """The dependencies that follow from the modules among these events. An event with a `detail` only refers to

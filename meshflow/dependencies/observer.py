@@ -116,6 +116,8 @@ class Observer:
         """The code and the inputs of the running task."""
         self._is_staged = False
         self._run = RunId("")
+        self._task = self._run, ""
+        """The task or map before which loaded files were last compared."""
         self.versions = Versions(of_imported=True)
         """Those of the current run."""
         self._packages: dict[str, None] = {}
@@ -214,10 +216,19 @@ class Observer:
         return not self.has_outdated_values(only_cached=is_same_workflow)
 
     def has_outdated_values(self, *, only_cached: bool) -> bool:
-        """As that of `ModuleTracker`."""
+        """As `LoadedFiles.are_outdated`."""
         if self._modules is None or not self._modules.has_dependencies:
             return False
-        return self._modules.has_outdated_values(CodeVersion.active(), only_cached=only_cached)
+        return self._modules.loaded.are_outdated(CodeVersion.active(), only_cached=only_cached)
+
+    def enter_task(self, name: str) -> None:
+        """The next attempt belongs to the task or map with this name, before which others may have rewritten files."""
+        tracker = self._modules
+        if tracker is None or not tracker.has_dependencies or self._task == (self._run, name):
+            return
+        self._task = self._run, name
+        if tracker.loaded.find_changes(CodeVersion.active()):
+            tracker.clear_caches()
 
     def clear_caches(self) -> None:
         """As that of `ModuleTracker`."""
@@ -226,7 +237,7 @@ class Observer:
     def check_inputs(self) -> None:
         """A step has got its inputs. In a task process, raises OutdatedProcess if a value was loaded from old ones."""
         inputs = chain(self._events, self._current.earlier_inputs)
-        if importer.provider is not None and self._tracker().has_outdated_inputs(inputs):
+        if importer.provider is not None and self._tracker().loaded.has_outdated_inputs(inputs):
             raise modules.OutdatedProcess
         if self._recording is not None and self._tracker().may_retain:  # A read of an input is no event.
             self._handle(lambda *_: self._watch_modules(), ())
@@ -500,7 +511,9 @@ class Observer:
     def _record(self, recording: Recording, events: Sequence[Dependency]) -> bytes:
         tracker, code = self._tracker(), CodeVersion.active()
         if Kind.MODULE in [each.kind for each in events]:
-            events = [*tracker.inherited(events, code), *filterfalse(modules.is_import, events)]
+            inherited = tracker.inherited(events, code)
+            tracker.loaded.note_old_values(inherited, recording.events)
+            events = [*inherited, *filterfalse(modules.is_import, events)]
         return encode_record(recording.dependencies(events, code, self._compiled.are_loaded))
 
     def _record_deferred(self, recording: Recording, paths: PathsByFolder) -> None:

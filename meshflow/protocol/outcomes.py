@@ -190,6 +190,8 @@ class Topic(Enum):
     REPLACED_HOST = "replaced_host"
     RELOADED = "reloaded"
     REPLACED_PROCESS = "replaced_process"
+    LOADED_AGAIN = "loaded_again"
+    OLD_VALUES = "old_values"
     PACKAGES = "packages"
     """From an owner: the packages of a node differ from the submitter's."""
     HOSTS = "hosts"

@@ -151,6 +151,14 @@ def descriptors() -> dict[str, str]:
     return found
 
 
+def is_open_for_writing(fileno: int) -> bool:
+    """False also if a thread has just closed it."""
+    try:
+        return fcntl.fcntl(fileno, fcntl.F_GETFL) & os.O_ACCMODE != os.O_RDONLY
+    except OSError:
+        return False
+
+
 def has_children() -> bool:
     """Whether this process has any living children, including adopted ones. Children that have ended are reaped. The
     resource tracker of `multiprocessing` does not count, because it ends with this process, after its own cleanup."""

@@ -451,7 +451,6 @@ def test_cached_calls_notice_or_name_an_edit_of_the_files_of_workers(calm: RealM
 
 @pytest.mark.parametrize("holder", ["cached", "lazy-global"])
 def test_weights_that_a_step_rewrites_within_a_run_give_new_predictions(calm: RealMesh, tmp_path: Path, holder) -> None:
-    model = "import functools, pathlib\nPATH = 'weights.txt'\nread = lambda path: int(pathlib.Path(path).read_text())\n"
     program = """
         import json, pathlib, meshflow, model
         @meshflow.task(outputs=["weights.txt"])
@@ -469,7 +468,9 @@ def test_weights_that_a_step_rewrites_within_a_run_give_new_predictions(calm: Re
         if __name__ == "__main__":
             print(json.dumps(meshflow.Client().submit(rounds).result()))
     """
-    assert output_of(calm, tmp_path, program, model=model + HOLDERS[holder])[0] == [[1] * 6, [2] * 6, [3] * 6]
+    assert output_of(calm, tmp_path, program, model=TEXT_READER + HOLDERS[holder])[0] == [
+        [each] * 6 for each in (1, 2, 3)
+    ]
 
 
 def test_later_calls_in_a_process_can_spawn_workers_that_import_the_program(calm: RealMesh, tmp_path: Path) -> None:
@@ -483,3 +484,71 @@ def test_later_calls_in_a_process_can_spawn_workers_that_import_the_program(calm
                 print(json.dumps([client.submit(total).result() for _ in range(3)]))
     """
     assert next(totals_after_edits(calm, tmp_path, program))[0] == [3, 3, 3]
+
+
+REWRITTEN = """
+    import json, pathlib, time, meshflow, model
+    @meshflow.task
+    def train(gain):
+        pathlib.Path("weights.txt").write_text(str(gain))
+    @meshflow.task
+    def predict(row):
+        time.sleep(0.1)
+        return model.gain() * row
+    @meshflow.workflow
+    def rounds():
+        first = predict.map([1] * 4, after=train(1))
+        return first, predict.map([1] * 4, after=train(2, after=first))
+    if __name__ == "__main__":
+        print(json.dumps(meshflow.Client().submit(rounds).result()))
+"""
+TEXT_READER = (
+    "import functools, pathlib\nPATH = 'weights.txt'\nread = lambda path: int(pathlib.Path(path).read_text())\n"
+)
+
+
+def test_a_cached_function_loads_undeclared_weights_again_that_change_within_a_run(calm: RealMesh, tmp_path) -> None:
+    results, messages = output_of(calm, tmp_path, REWRITTEN, model=TEXT_READER + HOLDERS["cached"])
+    assert results == [[1] * 4, [2] * 4]
+    assert "cached functions have loaded files again" in messages
+    assert "old values" not in messages
+
+
+@pytest.mark.parametrize("holder", ["lazy-global", "object"])
+def test_a_variable_with_undeclared_weights_that_change_within_a_run_is_named(calm: RealMesh, tmp_path, holder) -> None:
+    _, messages = output_of(calm, tmp_path, REWRITTEN, model=TEXT_READER + HOLDERS[holder])
+    assert "may have kept old values" in messages
+    assert "weights.txt" in messages
+
+
+@pytest.mark.parametrize("loader", LOADERS)
+def test_the_files_that_a_loop_works_on_do_not_reload_its_model(calm: RealMesh, tmp_path: Path, loader) -> None:
+    helpers = """
+        import functools, sqlite3
+        @functools.cache
+        def database():
+            return sqlite3.connect("scores.db", isolation_level=None)
+        def step():
+            count = int(pathlib.Path("count.txt").read_text()) + model()[0]
+            pathlib.Path("count.txt").write_text(str(count))
+            database().execute("insert into scores values (?)", (count,))
+            return model()[1]
+    """
+    program = """
+        import json, pathlib, sqlite3, meshflow, loader
+        @meshflow.workflow
+        def loop():
+            loads = []
+            for _ in range(12):
+                loads.append(meshflow.task(loader.step)(after=loads[-1:]))
+            return loads
+        if __name__ == "__main__":
+            sqlite3.connect("scores.db").execute("create table scores (score)")
+            pathlib.Path("weights.txt").write_text("1")
+            pathlib.Path("count.txt").write_text("0")
+            print(json.dumps(meshflow.Client().submit(loop).result()))
+    """
+    loads, messages = output_of(calm, tmp_path, program, loader=LOADERS[loader] + helpers)
+    assert (tmp_path / "count.txt").read_text() == "12"
+    assert len({*loads}) <= SLOTS
+    assert "changed during the run" not in messages

@@ -223,6 +223,14 @@ WORDINGS = {
         "processes were replaced after tasks, and have lost the results of ",
         "to load only once, let each task end or undo what it has started",
     ),
+    Topic.LOADED_AGAIN: Wording(
+        "cached functions have loaded files again that had changed during the run: ",
+        "to keep a value, return it from a task",
+    ),
+    Topic.OLD_VALUES: Wording(
+        "modules may have kept old values from files that have changed during the run: ",
+        "other processes get the new ones, so call a function with @functools.cache in the task instead",
+    ),
     Topic.OLD_VERSIONS: Wording("replaced files take room in ", "meshflow gc --old-files FOLDER removes them"),
 }
 """In the order in which the sentences are shown."""

@@ -16,7 +16,7 @@ from typing import Any
 from weakref import WeakSet
 
 from meshflow.system.memory_file import MemoryFile
-from meshflow.system.process_tree import descriptors
+from meshflow.system.process_tree import descriptors, is_open_for_writing
 
 _DESCRIPTORS = "/proc/self/fd"
 _NO_FILES = ("/memfd:", "/dev/", "/proc/", "/sys/")
@@ -49,7 +49,7 @@ class OpenFiles:
             return True
         is_reusable = True
         if new := self._new():
-            self._flush([*filter(_is_written, new)])  # The collector may close a file before its buffer.
+            self._flush([*filter(is_open_for_writing, new)])  # The collector may close a file before its buffer.
             gc.collect()
             is_reusable = _unlock(self._new())
         self._known, self._count = {*_files().items()}, _count()
@@ -70,7 +70,7 @@ class OpenFiles:
 def _unlock(filenos: list[int]) -> bool:
     """Let other processes use these files. False: this one can then no longer use them."""
     shared = [*filter(_is_hdf5, filenos)]
-    locked = [each for each in filenos if _has_write_lock(each) or (each in shared and _is_written(each))]
+    locked = [each for each in filenos if _has_write_lock(each) or (each in shared and is_open_for_writing(each))]
     if locked:
         _close_h5py()
         for each in gc.get_objects():
@@ -81,13 +81,6 @@ def _unlock(filenos: list[int]) -> bool:
         with suppress(OSError):  # It was closed.
             fcntl.flock(fileno, fcntl.LOCK_UN)
     return not locked
-
-
-def _is_written(fileno: int) -> bool:
-    try:
-        return fcntl.fcntl(fileno, fcntl.F_GETFL) & os.O_ACCMODE != os.O_RDONLY
-    except OSError:  # A thread has closed it.
-        return False
 
 
 def _close_h5py() -> None:

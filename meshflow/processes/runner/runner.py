@@ -376,6 +376,7 @@ class TaskRunner:
         client = TaskClient(self._link, number)
         host = None
         error_text = ""
+        observer.enter_task(job.mapped if isinstance(job, InstanceJob) else name)
         try:
             ended = self._start.enter(self._bundle(job), job, self._link, client)
             if ended is None:

@@ -1,0 +1,108 @@
+"""The files from which the values in a task process were loaded, and whether they have changed since.
+
+If a file changes within a run, plain Python keeps the old value, but a process that starts later loads the new one. So
+cached functions load again, variables keep their values, and the user gets a note in both cases.
+"""
+
+import os
+from collections.abc import Iterable, Sequence
+
+from meshflow.dependencies import states
+from meshflow.dependencies.check import ON_DISK, current_state, first_change, own_view
+from meshflow.dependencies.paths import CodeVersion
+from meshflow.dependencies.versions import Versions
+from meshflow.models import task_notes
+from meshflow.protocol.dependencies import Dependency, Kind
+from meshflow.protocol.outcomes import Note, Topic
+from meshflow.system import file_times
+
+
+class LoadedFiles:
+    """Those of one process, each with its state at the time of loading."""
+
+    def __init__(self) -> None:
+        self._of_caches: dict[Dependency, None] = {}
+        self._of_variables: dict[Dependency, None] = {}
+        self._inputs: dict[tuple[str, str], str] = {}
+        """The inputs of steps: `{(volume, key): checksum}`."""
+        self._unchanged: dict[Dependency, object] = {}
+        """The files that have not changed so far, each with its identity at the last look."""
+        self._changed: dict[Dependency, None] = {}
+        self._changed_names: set[str] = set()
+
+    def add(self, sources: Iterable[Dependency], *, is_cached: bool) -> None:
+        """A value was loaded from these; `is_cached`: by a cached function."""
+        table = self._of_caches if is_cached else self._of_variables
+        for each in sources:
+            table[each] = None
+            if each.kind is not Kind.READ:
+                continue
+            self._unchanged.setdefault(each, None)
+            self._changed.pop(each, None)
+            if is_cached and each.name in self._changed_names:
+                task_notes.add(Note(Topic.LOADED_AGAIN, each.name))
+
+    def add_input(self, file: Dependency) -> None:
+        """A value was loaded from this input of a step."""
+        self._inputs.setdefault((file.detail, file.name), file.state)
+
+    def are_outdated(self, code: CodeVersion, *, only_cached: bool) -> bool:
+        """Whether anything has changed from which a value was loaded; `only_cached`: by a cached function."""
+        sources = [*self._of_caches] if only_cached else [*self._of_caches, *self._of_variables]
+        files = [each for each in sources if each.kind in ON_DISK]
+        return bool(first_change(files, own_view(code)) or Versions().differences(sources))
+
+    def has_outdated_inputs(self, events: Iterable[Dependency]) -> bool:
+        """Whether a value was loaded from one of the inputs of this step, with another content."""
+        inputs = (each for each in events if each.kind is Kind.INPUT)
+        return any(self._inputs.get((each.detail, each.name), each.state) != each.state for each in inputs)
+
+    def find_changes(self, code: CodeVersion) -> bool:
+        """Look for files with a new content. Returns whether a cached function has loaded one of them."""
+        changed = [each for each in self._unchanged if self._has_new_content(each, code)]
+        if not changed:
+            return False
+        connected = _files_open_for_writing()  # A connection to a database sees the changes itself.
+        is_cache_outdated = False
+        for each in changed:
+            del self._unchanged[each]
+            if os.path.realpath(code.path_of(each.name)) not in connected:
+                self._changed[each] = None
+                self._changed_names.add(each.name)
+                is_cache_outdated |= each in self._of_caches
+        return is_cache_outdated
+
+    def _has_new_content(self, file: Dependency, code: CodeVersion) -> bool:
+        path = code.path_of(file.name)
+        found = states.status_of(path)
+        if found is None:
+            return False
+        identity = file_times.identity(path, found)
+        if identity == self._unchanged[file]:
+            return False
+        self._unchanged[file] = identity
+        return current_state(file, code) != file.state
+
+    def forget_caches(self) -> set[Dependency]:
+        """The cached functions have forgotten their results. Returns the sources that no value has any more."""
+        forgotten = self._of_caches.keys() - self._of_variables.keys()
+        self._of_caches.clear()
+        for each in forgotten:
+            self._unchanged.pop(each, None)
+        return forgotten
+
+    def note_old_values(self, inherited: Iterable[Dependency], events: Sequence[Dependency]) -> None:
+        """Add a note for each changed file that the running task has inherited, and not read itself."""
+        if not self._changed:
+            return
+        read = {each.name for each in events if each.kind is Kind.READ}
+        for each in inherited:
+            if each in self._changed and each.name not in read:
+                task_notes.add(Note(Topic.OLD_VALUES, each.name))
+
+
+def _files_open_for_writing() -> set[str]:
+    from meshflow.system import process_tree  # Clients on other systems cannot import it.
+
+    paths = process_tree.descriptors()
+    return {path for fileno, path in paths.items() if process_tree.is_open_for_writing(int(fileno))}
