@@ -78,8 +78,14 @@ def running_total(dag):
     return dag
 
 
+def without_options(dag):
+    dag.options.clear()
+    return dag
+
+
 BOUNDED = {
     "running total": running_total,
+    "running total without a limit": lambda dag: without_options(running_total(dag)),
     "two stages": lambda dag: dag.map("decode").map("infer", "decode", **LAST),
     "three stages": lambda dag: dag.map("read").map("decode", "read").map("infer", "decode", **LAST),
     "slow middle": lambda dag: (
@@ -193,6 +199,21 @@ def crossed_loops(dag, seed, fetch_s):
 @pytest.mark.parametrize("fetch_s", [0.0, 0.2])
 def test_throttled_stages_that_wait_for_each_other_do_not_deadlock(seed, fetch_s):
     assert completed(partial(crossed_loops, seed=seed, fetch_s=fetch_s), 100)[0] <= 50
+
+
+def with_late_retries(dag, seed):
+    """The tasks of both loops fail once. They become ready again when their stages are throttled."""
+    rng = random.Random(seed)
+    for name in crossed_loops(dag, seed, 0.0).tasks:
+        if name.startswith(("left", "right")):
+            dag.tasks[name] = Program(FAST_S, is_large=True, failures=1)
+            dag.options[name] = {"retries": 1, "retry_delay_s": rng.uniform(0.1, 10.0)}
+    return dag
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_retry_for_which_a_backlog_waits_is_not_held(seed):
+    completed(partial(with_late_retries, seed=seed), 100)
 
 
 def random_dag(rng):

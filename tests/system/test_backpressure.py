@@ -1,5 +1,6 @@
 """Real rows of a fast map wait for a slow one. `tests/sim/test_backpressure.py` has more shapes."""
 
+import time
 from itertools import accumulate
 
 import pytest
@@ -74,6 +75,46 @@ def test_few_results_wait_for_the_slow_map(client, tmp_path, monkeypatch, name):
     assert result == list(range(ROWS))
     peak = max(accumulate(1 if sign == "+" else -1 for sign in (tmp_path / "events").read_text()))
     assert peak <= ROWS // 2
+
+
+def chained_calls(events):
+    """Functions that are pickled by value, for `client.map`."""
+
+    def note(sign):
+        with open(events, "a") as file:
+            file.write(sign)
+
+    def decode(number):
+        note("+")
+        return bytes([number]) * 2**22
+
+    def infer(batch):
+        time.sleep(0.03)
+        note("-")
+        return batch[0]
+
+    return decode, infer
+
+
+CHAINS = {
+    "two maps": lambda fast, decode: fast.map(decode, range(ROWS)),
+    "small results first": lambda fast, decode: fast.map(decode, fast.map(abs, range(ROWS))),
+    "two large results": lambda fast, decode: fast.map(bytearray, fast.map(decode, range(ROWS))),
+    "single calls": lambda fast, decode: [fast.submit(decode, number) for number in range(ROWS)],
+}
+
+
+@pytest.mark.parametrize("name", CHAINS)
+def test_few_results_of_calls_wait_for_slow_calls(mesh, tmp_path, name):
+    mesh.start("fast", slots=3)
+    mesh.start("slow", slots=1, queues=["slow"])
+    mesh.await_ready()
+    events = tmp_path / "events"
+    decode, infer = chained_calls(events)
+    with mesh.client() as client:
+        futures = client.options(queue="slow").map(infer, CHAINS[name](client, decode))
+        assert client.gather(futures) == list(range(ROWS))
+    assert max(accumulate(1 if sign == "+" else -1 for sign in events.read_text())) <= ROWS // 2
 
 
 BELOW_LIMIT = f"""

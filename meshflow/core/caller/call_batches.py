@@ -185,6 +185,10 @@ class Call(Struct, frozen=False, eq=False):
     failure_count: int = 0
     """The retries that it has used."""
     history: "History" = ()
+    sources: tuple[Function, ...] = ()
+    """The functions whose calls have led to its large arguments (`backlogs.py`)."""
+    source_bytes: int = 0
+    """The size of these arguments, here and on nodes."""
 
 
 class CallQueue(Struct, frozen=False):

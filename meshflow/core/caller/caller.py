@@ -445,6 +445,7 @@ class Caller:
     def flush(self, now: float) -> list[Effect | SendCalls | EndLease]:
         """Send all calls for which there is room. Must be called after each batch of input, and at `deadline`."""
         self._waiting.add_due(now)
+        self._waiting.update_pauses()
         if self.faults.excluded:
             self.faults.readmit(now)
         effects: list[Effect | SendCalls | EndLease] = [*self.lease_supply.flush(now)]

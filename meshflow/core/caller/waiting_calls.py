@@ -4,7 +4,7 @@ A place stands for a batch whose size is decided only when it is its turn.
 
 Invariants:
 1. A function has as many places as its calls form batches, minus those that leases will take, within the limits of the
-   settings. This is true after each `update_places`.
+   settings. A paused function has none. This is true after each `update_places`.
 2. Calls that must wait again go to the front, in their original order.
 """
 
@@ -13,6 +13,7 @@ import math
 from collections import OrderedDict
 from collections.abc import Iterator, Mapping, Sequence
 
+from meshflow.core.caller.backlogs import Backlogs
 from meshflow.core.caller.call_batches import Call, CallQueue, Function
 from meshflow.core.caller.caller_settings import CallerSettings
 from meshflow.core.caller.project_calls import ProjectCalls
@@ -66,11 +67,12 @@ class WaitingCalls:
         self._delayed: list[tuple[float, int, Call, bytes]] = []
         """A heap of the calls that wait for their next attempt, with its time, and their code."""
         self._avoids_until: OrderedDict[Function, float] = OrderedDict()
+        self._backlogs = Backlogs()
 
     @property
     def is_empty(self) -> bool:
         """Whether no calls are waiting."""
-        return not self._places and not self._touched and not self._delayed
+        return not (self._places or self._touched or self._delayed or self._backlogs.paused)
 
     @property
     def count(self) -> int:
@@ -119,8 +121,17 @@ class WaitingCalls:
     def add(self, calls: Sequence[Call], code: bytes) -> None:
         """Add calls of one function."""
         function = calls[0].function
-        self._open(function, code).waiting.extend(calls)
+        line = self._open(function, code)
+        line.waiting.extend(calls)
+        if calls[0].sources:
+            self._backlogs.add(line, calls)
         self._touch(function)
+
+    def update_pauses(self) -> None:
+        """Pause the functions whose results pile up, and let the others go on."""
+        if self._backlogs.consumers:
+            for function in self._backlogs.update(self._lines, self.slots):
+                self._touch(function)
 
     def add_at(self, at: float, call: Call, code: bytes) -> None:
         """Add a call when `add_due` is called at this time."""
@@ -205,10 +216,14 @@ class WaitingCalls:
         """The line from which a lease must take the next calls of a queue; None if there are none."""
         while queue in self._turns.queues:
             line = self._lines[self._turns.first(queue)]
-            if line.waiting and (not self._faults.excluded or self.may_lease(line.function)):
+            if self._may_send(line) and (not self._faults.excluded or self.may_lease(line.function)):
                 return line
             self._turns.leave(line.function)
         return None
+
+    def _may_send(self, line: CallQueue) -> bool:
+        paused = self._backlogs.paused
+        return bool(line.waiting) and not (paused and line.function in paused)
 
     def note_sent(self, function: Function) -> None:
         """A lease has taken calls of a function. The other functions come first now."""
@@ -284,7 +299,7 @@ class WaitingCalls:
         self._touched.clear()
 
     def _wanted(self, line: CallQueue) -> int:
-        if not line.waiting:
+        if not self._may_send(line):
             return 0
         wanted = min(line.batch_count(self.slots.get(line.function.queue, 0)), self._settings.max_batches)
         return (

@@ -11,8 +11,9 @@ Invariants, because of which nothing deadlocks:
 """
 
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 
+from meshflow.core.backlog_limits import BACKLOG_BYTES, SPARE_COUNT
 from meshflow.core.run.backlog import Backlog, tasks_until_consumed, waiting_bytes
 from meshflow.core.run.dagrun import DagRun
 from meshflow.core.run.holders import callers_of
@@ -22,14 +23,9 @@ from meshflow.protocol.job_adapter import read_needs
 from meshflow.protocol.needs import NO_NEEDS
 from meshflow.protocol.records import Entry, Stop, TaskCalled, TaskEnded, TaskStarted, ValuesLost
 
-BACKLOG_BYTES = 32 * 2**20
-"""A smaller backlog is always allowed."""
-
 _DEVICE_BACKLOG_BYTES = 2**30
-"""The same between two stages that need GPUs in different processes. Each pause may cost a load of their models."""
-
-_SPARE_COUNT = 2
-"""So many results may wait besides one for each slot."""
+"""The backlog that is allowed between two stages that need GPUs in different processes. Each pause may cost a load of
+their models."""
 
 
 class _Window:
@@ -44,7 +40,7 @@ class _Window:
 
     def room(self, backlog: Backlog, slot_count: int) -> int:
         """How many further tasks may be released."""
-        size = slot_count + _SPARE_COUNT
+        size = slot_count + SPARE_COUNT
         count = len(backlog.sizes)
         if not count:
             return size - len(self.queued)
@@ -149,7 +145,7 @@ class Backpressure:
         throttled: list[int] = []
         for stage in self._changed if fold.stop is Stop.NONE else ():
             backlog = self._backlogs[stage]
-            if stage in self._windows or len(backlog.sizes) <= _SPARE_COUNT or backlog.total_bytes < BACKLOG_BYTES:
+            if stage in self._windows or len(backlog.sizes) <= SPARE_COUNT or backlog.total_bytes < BACKLOG_BYTES:
                 continue
             min_bytes = _DEVICE_BACKLOG_BYTES if self._takes_turns(stage) else BACKLOG_BYTES
             if backlog.total_bytes >= min_bytes and self._may_throttle(stage):
@@ -182,9 +178,16 @@ class Backpressure:
         """Otherwise the order of the tasks bounds the memory, and a window would only spoil their locality."""
         if loop not in self._restricted:
             shapes = self._fold.tasks.shapes
-            later = (shapes[task] for task in self._fold.later_steps(loop))
-            self._restricted[loop] = any(each.limit or each.needs or each.queue != shapes[loop].queue for each in later)
+            later = {task: shapes[task] for task in self._fold.later_steps(loop)}
+            has_options = any(each.limit or each.needs or each.queue != shapes[loop].queue for each in later.values())
+            self._restricted[loop] = has_options or self._has_serial_consumers(loop, later)
         return self._restricted[loop]
+
+    def _has_serial_consumers(self, loop: int, later: Container[int]) -> bool:
+        """Whether most of its tasks have their own consumers that wait for the first one, as in a running total."""
+        tasks = self._stages.tasks(loop)
+        consumers = {child: None for task in tasks for child in self._fold.children(task) if child in later}
+        return 2 * len(consumers) > len(tasks)
 
     def hold_back(self, tasks: Sequence[int]) -> dict[int, None]:
         """Those of these ready tasks that must wait for `release`."""
@@ -216,7 +219,7 @@ class Backpressure:
         stage = self._stages.of(task)
         if stage is None or stage not in self._windows:
             return True
-        return len(self._backlogs[stage].sizes) < self._slot_count() + _SPARE_COUNT
+        return len(self._backlogs[stage].sizes) < self._slot_count() + SPARE_COUNT
 
     def release(self) -> list[int]:
         """The held tasks that may run now."""

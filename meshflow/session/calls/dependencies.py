@@ -7,7 +7,8 @@ Invariants:
 2. Errors and cancellations are passed on at once, even through a chain of thousands of calls.
 3. The future of such a call always ends, even if the client is closed while it waits.
 4. A call releases the futures as soon as it has their results, and a call with large results among its arguments goes
-   before the calls that make more of these (`Function.rank`). So a chain holds few values that the program does not.
+   before the calls that make more of these (`Function.rank`), or pauses them (`core/caller/backlogs.py`). So a chain
+   holds few values that the program does not.
 5. A result that is on a node stays there, unless the program itself needs the arguments of the call.
 """
 
@@ -17,6 +18,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from meshflow.core.caller.backlogs import sources_of
 from meshflow.core.caller.call_batches import MAX_DEPTH
 from meshflow.packing.calls import dump_arguments
 from meshflow.packing.placeholders import FuturePlaceholder, is_future, map_leaves
@@ -74,9 +76,18 @@ class DeferredCall:
 
         self._prepared.fill(self.call, *map_leaves(load(self._other_arguments), value_of))
         self.call.inputs = tuple(self.inputs.values())
-        if len(self.call.data) > LARGE_BYTES:
-            depth = max([each.call.function.depth for each in self.futures if hasattr(each, "call")], default=0)
-            self.call.function = replace(self.call.function, depth=min(depth + 1, MAX_DEPTH))
+        is_large = len(self.call.data) > LARGE_BYTES
+        if is_large or self.inputs:
+            self._join_chain(is_large=is_large)
+
+    def _join_chain(self, *, is_large: bool) -> None:
+        call = self.call
+        producers = [each.call for each in self.futures if hasattr(each, "call")]
+        if is_large:
+            depth = max([each.function.depth for each in producers], default=0)
+            call.function = replace(call.function, depth=min(depth + 1, MAX_DEPTH))
+        call.sources = sources_of(call, producers)
+        call.source_bytes = len(call.data) + sum(each.reference.value.size_bytes for each in call.inputs)
 
     def may_refer_to(self, owner: object) -> bool:
         """Whether the call can take a result that `owner` has made where it is."""

@@ -1,0 +1,79 @@
+"""Calls whose large results wait for slower calls are paused."""
+
+import random
+
+import networkx as nx
+import pytest
+
+from meshflow.core.caller.backlogs import sources_of
+from meshflow.core.caller.call_batches import MAX_DEPTH, Call, Function
+from meshflow.protocol.structs import replace
+from tests.core.builders import ANN, BOB, member
+from tests.core.calling import CODE, Calling
+
+DECODE = Function("decode's code", "decode")
+INFER = Function("infer's code", "infer", queue="gpu", depth=1)
+
+
+def with_backlog(count, size_bytes=2**24):
+    """Ten calls of `decode` wait, and the results of earlier ones wait for a GPU with one slot."""
+    calling = Calling()
+    calling.caller.set_members([member(ANN), member(BOB, queues=("gpu",), slots=1)])
+    producers = calling.add(*[b"path"] * 10, function=DECODE)
+    consumers = [Call(INFER, b"batch", sources=(DECODE,), source_bytes=size_bytes) for _ in range(count)]
+    calling.caller.add(consumers, CODE)
+    calling.grant(ANN, 1)
+    return calling, producers, consumers
+
+
+@pytest.mark.parametrize(
+    ("count", "size_bytes", "is_paused"), [(3, 2**24, True), (2, 2**30, False), (31, 2**20, False), (32, 2**20, True)]
+)
+def test_a_function_is_paused_if_many_large_results_wait(count, size_bytes, is_paused):
+    calling, _, _ = with_backlog(count, size_bytes)
+    assert (not calling.jobs(ANN)) == is_paused
+
+
+def test_it_goes_on_when_a_consumer_starts():
+    calling, _, _ = with_backlog(3)
+    calling.grant(BOB, 1)
+    calling.flush()
+    assert [job.name for job in calling.jobs(ANN)] == ["decode"]
+
+
+def test_it_goes_on_when_the_consumers_are_cancelled():
+    calling, _, consumers = with_backlog(3)
+    calling.caller.cancel(consumers)
+    calling.flush()
+    assert calling.jobs(ANN)
+
+
+def test_it_goes_on_while_the_program_waits_for_its_next_result():
+    calling, producers, _ = with_backlog(3)
+    producers[0].is_wanted = True
+    calling.flush()
+    assert calling.jobs(ANN)
+
+
+def test_other_functions_are_not_paused():
+    calling, _, _ = with_backlog(3)
+    calling.add(b"7")
+    assert [job.name for job in calling.jobs(ANN)] == ["square"]
+
+
+def test_functions_never_pause_each_other_in_a_cycle():
+    """Random chains of two functions, whose arguments are small, large, or on nodes."""
+    rng = random.Random(1)
+    calls = [Call(DECODE, b"")]
+    for _ in range(3000):
+        producers = rng.sample(calls[-5:], min(len(calls), 2))
+        is_held = rng.random() < 0.02
+        depth = min(MAX_DEPTH, 1 + max(each.function.depth for each in producers))
+        call = Call(Function(rng.choice("fg"), "", depth=depth), b"", inputs=(None,) * is_held)
+        call.sources = sources_of(call, producers)
+        if is_held:
+            call.function = replace(call.function, inputs="digest", depth=0)
+        calls.append(call)
+    pauses = {(source, call.function) for call in calls for source in call.sources}
+    assert len(pauses) > 100
+    assert nx.is_directed_acyclic_graph(nx.DiGraph(pauses))
