@@ -8,11 +8,13 @@ A value is pickled at the call and at the end. Only if these differ does the tas
 the objects that they are.
 """
 
-from collections.abc import Iterable
+import logging
+from collections.abc import Iterable, Iterator
 from datetime import date, timedelta
 from numbers import Number
 from pathlib import PurePath
-from types import BuiltinFunctionType, FunctionType
+from sys import getsizeof
+from types import BuiltinFunctionType, FunctionType, GetSetDescriptorType
 from typing import Any
 
 from meshflow.errors import MeshflowError
@@ -21,6 +23,14 @@ from meshflow.pickling import pickler, random_streams
 from meshflow.pickling.kept_value import KeptValue
 from meshflow.pickling.run_data import MIN_BYTES
 from meshflow.system.buffers import start_of
+
+_log = logging.getLogger(__name__)
+
+_GENERATED_BYTES = 256 * 2**20
+_LARGE_GENERATOR = (
+    "a generator has given more than %d MiB, and a map reads it whole before its first task starts; "
+    "to save memory, map over paths or numbers, and read the data in a task"
+)
 
 _CONSTANT = (
     str,
@@ -94,8 +104,23 @@ def _load(state: State) -> Any:
 def as_generated(elements: Iterable[Any]) -> list[Any]:
     """The elements, each as it was when it came. A generator may fill one buffer again and again."""
     states = States()
-    found = [(each, states.of(each, is_copy=False)) for each in elements]
+    found = [(each, states.of(each, is_copy=False)) for each in _with_size_warning(elements)]
     return [states.as_it_was(each, state) for each, state in found]
+
+
+def _with_size_warning(elements: Iterable[Any]) -> Iterator[Any]:
+    total_bytes = 0
+    for each in elements:
+        if total_bytes <= _GENERATED_BYTES:
+            total_bytes += sum(map(_size_bytes, each)) if isinstance(each, tuple | list) else _size_bytes(each)
+            if total_bytes > _GENERATED_BYTES:
+                _log.warning(_LARGE_GENERATOR, _GENERATED_BYTES // 2**20)
+        yield each
+
+
+def _size_bytes(value: Any) -> int:
+    """Arrays and tensors may not own their data, but a run stores it."""
+    return value.nbytes if isinstance(getattr(type(value), "nbytes", None), GetSetDescriptorType) else getsizeof(value)
 
 
 def _is_constant(value: object) -> bool:
