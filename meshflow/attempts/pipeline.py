@@ -149,7 +149,7 @@ def _look_up(attempt: TaskAttempt, data: MultiTaskData, earlier: EarlierResults 
     if directives.is_unbuilt and (task._job_role != "builtin" or task._starts_run):
         return MUST_RUN
     if directives.is_probe:
-        if isinstance(task, CallableStep) and is_step(task):
+        if is_step(task):
             return replace(MUST_RUN, temporary=lacking(task, data, attempt.store))
         return MUST_RUN
     return None
@@ -183,7 +183,7 @@ def _save(attempt: TaskAttempt, host: Host, ended: AttemptEnd, earlier: EarlierR
 def with_temporary(attempt: TaskAttempt, ended: AttemptEnd) -> AttemptEnd:
     """The end of a task that has its result, with what the owner must know of its temporary outputs."""
     task = attempt.task
-    if isinstance(task, CallableStep) and (task._temporary or attempt.job.directives.must_run) and is_step(task):
+    if is_step(task) and (task._temporary or attempt.job.directives.must_run):
         return replace(ended, temporary=made_by(task))
     return ended
 

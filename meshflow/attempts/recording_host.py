@@ -13,7 +13,6 @@ from meshflow.protocol.jobs import InstanceJob, SingleJob, TaskJob
 from meshflow.protocol.outcomes import PLAIN, Outcome
 from meshflow.protocol.structs import replace
 from meshflow.tasks.mapping import Split
-from meshflow.tasks.step_call import CallableStep
 from meshflow.tasks.step_type import is_step
 
 if TYPE_CHECKING:
@@ -57,7 +56,7 @@ class RecordingHost(Host, frozen=False, kw_only=True):
         """Those of the cache, of receipts, and of the run that is retried."""
         job = attempt.job
         task = attempt.task
-        if isinstance(task, CallableStep) and is_step(task) and task.is_reusable:
+        if is_step(task) and task.is_reusable:
             self.client.read_once()
         self.is_cached = attempt.options.cache
         if not (self.is_cached or job.called or (isinstance(job, InstanceJob) and job.is_reusing)):

@@ -10,7 +10,6 @@ from meshflow.models.slices import results_in
 from meshflow.models.task import BaseTask
 from meshflow.tasks.mapping import Mappable, slice_size_of
 from meshflow.tasks.signatures import positional_names
-from meshflow.tasks.step_call import CallableStep
 from meshflow.tasks.step_type import is_step
 from meshflow.tasks.wired_task import WiredTask
 
@@ -30,7 +29,7 @@ def is_asked(task: BaseTask, only: Collection[str]) -> bool:
     if not wanted or task._job_role == "builtin":
         return True
     rows, merged = [*own_rows(task)], []
-    if isinstance(task, CallableStep) and is_step(task) and task._bound is not None:
+    if is_step(task) and task._bound is not None:
         rows.append(task._bound.rows.row)
         merged = [row for each in task._bound.rows.lists for row in each]
         if task._row:

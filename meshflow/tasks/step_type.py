@@ -8,8 +8,10 @@ if TYPE_CHECKING:
     from meshflow.tasks.step import Step
 
 
-def is_step(task: CallableStep) -> TypeGuard["Step"]:
-    """Whether it is no operation on tables."""
+def is_step(task: object) -> TypeGuard["Step"]:
+    """Operations on tables are none."""
+    if not isinstance(task, CallableStep):
+        return False
     from meshflow.tasks.step import Step
 
     return isinstance(task, Step)
