@@ -7,6 +7,7 @@ import pytest
 
 from meshflow.core.caller.backlogs import sources_of
 from meshflow.core.caller.call_batches import MAX_DEPTH, Call, Function
+from meshflow.protocol.needs import Needs
 from meshflow.protocol.structs import replace
 from tests.core.builders import ANN, BOB, member
 from tests.core.calling import CODE, Calling
@@ -15,12 +16,12 @@ DECODE = Function("decode's code", "decode")
 INFER = Function("infer's code", "infer", queue="gpu", depth=1)
 
 
-def with_backlog(count, size_bytes=2**24):
+def with_backlog(count, size_bytes=2**24, consumer=INFER):
     """Ten calls of `decode` wait, and the results of earlier ones wait for a GPU with one slot."""
     calling = Calling()
     calling.caller.set_members([member(ANN), member(BOB, queues=("gpu",), slots=1)])
     producers = calling.add(*[b"path"] * 10, function=DECODE)
-    consumers = [Call(INFER, b"batch", sources=(DECODE,), source_bytes=size_bytes) for _ in range(count)]
+    consumers = [Call(consumer, b"batch", sources=(DECODE,), source_bytes=size_bytes) for _ in range(count)]
     calling.caller.add(consumers, CODE)
     calling.grant(ANN, 1)
     return calling, producers, consumers
@@ -50,8 +51,19 @@ def test_it_goes_on_when_the_consumers_are_cancelled():
 
 def test_it_goes_on_while_the_program_waits_for_its_next_result():
     calling, producers, _ = with_backlog(3)
-    producers[0].is_wanted = True
+    producers[0].is_awaited = True
     calling.flush()
+    assert calling.jobs(ANN)
+
+
+def test_it_goes_on_if_no_node_can_run_the_consumers():
+    calling, _, _ = with_backlog(3)
+    calling.meet(ANN)
+    assert calling.jobs(ANN)
+
+
+def test_it_goes_on_if_the_consumers_need_what_no_node_has():
+    calling, _, _ = with_backlog(3, consumer=replace(INFER, needs=Needs(gpus=9)))
     assert calling.jobs(ANN)
 
 

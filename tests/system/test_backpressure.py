@@ -100,6 +100,7 @@ CHAINS = {
     "two maps": lambda fast, decode: fast.map(decode, range(ROWS)),
     "small results first": lambda fast, decode: fast.map(decode, fast.map(abs, range(ROWS))),
     "two large results": lambda fast, decode: fast.map(bytearray, fast.map(decode, range(ROWS))),
+    "slices": lambda fast, decode: fast.options(batch_size=2).map(lambda rows: [*map(decode, rows)], range(ROWS)),
     "single calls": lambda fast, decode: [fast.submit(decode, number) for number in range(ROWS)],
 }
 

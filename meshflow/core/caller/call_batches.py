@@ -182,6 +182,8 @@ class Call(Struct, frozen=False, eq=False):
     """The files from which nodes fetch its arguments. The core does not use them."""
     is_wanted: bool = False
     """Whether the program has asked for its result. Any thread may set this."""
+    is_awaited: bool = False
+    """Whether a thread has begun to wait for it, and so may not go on with what later calls need."""
     failure_count: int = 0
     """The retries that it has used."""
     history: "History" = ()

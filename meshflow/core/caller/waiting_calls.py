@@ -67,7 +67,7 @@ class WaitingCalls:
         self._delayed: list[tuple[float, int, Call, bytes]] = []
         """A heap of the calls that wait for their next attempt, with its time, and their code."""
         self._avoids_until: OrderedDict[Function, float] = OrderedDict()
-        self._backlogs = Backlogs()
+        self._backlogs = Backlogs(dispatcher)
 
     @property
     def is_empty(self) -> bool:

@@ -126,6 +126,7 @@ class CallFuture(CallStatus, Future[T], Generic[T]):
         if self._state != FINISHED or self._held is not None or self._exception is not None:  # In this order.
             __tracebackhide__ = True  # Users of notebooks look for their own lines.
             self.call.is_wanted = True
+            self.call.is_awaited = True
             if timeout is None and self._state == PENDING:
                 self.owner.check_wait()
             timeout_s = None if timeout is None else wait_s(timeout)
