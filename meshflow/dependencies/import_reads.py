@@ -10,6 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from types import BuiltinFunctionType, ModuleType
 from typing import Any
 
+from meshflow.dependencies.composed_paths import composed_files
 from meshflow.dependencies.literals import paths_in
 from meshflow.dependencies.named_files import is_file
 from meshflow.dependencies.paths import absolute_path
@@ -26,7 +27,7 @@ def files_of_import(module: ModuleType, built_paths: Sequence[str]) -> list[str]
     if not calls:
         return []
     used = [value for call in calls for value in _values_in(call, variables)]
-    named = map(absolute_path, paths_in(used, has_code=True))
+    named = map(absolute_path, [*paths_in(used, has_code=True), *composed_files(used)])
     kept = {*map(absolute_path, paths_in(value for name, value in variables.items() if not name.startswith("__")))}
     return [*filter(is_file, dict.fromkeys([*named, *(path for path in built_paths if path not in kept)]))]
 

@@ -1,7 +1,7 @@
 """The files from which the values in a task process were loaded, and whether they have changed since.
 
-If a file changes within a run, plain Python keeps the old value, but a process that starts later loads the new one. So
-cached functions load again, variables keep their values, and the user gets a note in both cases.
+If a file changes within a run or a program, plain Python keeps the old value, but a process that starts later loads the
+new one. So cached functions load again, variables keep their values, and the user gets a note in both cases.
 """
 
 import os
@@ -10,6 +10,7 @@ from collections.abc import Iterable, Sequence
 from meshflow.dependencies import states
 from meshflow.dependencies.check import ON_DISK, current_state, first_change, own_view
 from meshflow.dependencies.paths import CodeVersion
+from meshflow.dependencies.recording import UNSTABLE
 from meshflow.dependencies.versions import Versions
 from meshflow.models import task_notes
 from meshflow.protocol.dependencies import Dependency, Kind
@@ -29,18 +30,25 @@ class LoadedFiles:
         """The files that have not changed so far, each with its identity at the last look."""
         self._changed: dict[Dependency, None] = {}
         self._changed_names: set[str] = set()
+        self._written: set[str] = set()
+        self.change_count = 0
+        """How many changes `find_changes` has found."""
 
     def add(self, sources: Iterable[Dependency], *, is_cached: bool) -> None:
         """A value was loaded from these; `is_cached`: by a cached function."""
         table = self._of_caches if is_cached else self._of_variables
         for each in sources:
             table[each] = None
-            if each.kind is not Kind.READ:
+            if each.kind is not Kind.READ or each.state == UNSTABLE:
                 continue
             self._unchanged.setdefault(each, None)
             self._changed.pop(each, None)
             if is_cached and each.name in self._changed_names:
                 task_notes.add(Note(Topic.LOADED_AGAIN, each.name))
+
+    def add_written(self, names: Iterable[str]) -> None:
+        """A cached function has written these files. They clear no cache, because loaders would take turns at that."""
+        self._written.update(names)
 
     def add_input(self, file: Dependency) -> None:
         """A value was loaded from this input of a step."""
@@ -69,7 +77,8 @@ class LoadedFiles:
             if os.path.realpath(code.path_of(each.name)) not in connected:
                 self._changed[each] = None
                 self._changed_names.add(each.name)
-                is_cache_outdated |= each in self._of_caches
+                self.change_count += 1
+                is_cache_outdated |= each in self._of_caches and each.name not in self._written
         return is_cache_outdated
 
     def _has_new_content(self, file: Dependency, code: CodeVersion) -> bool:

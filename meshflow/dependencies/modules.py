@@ -11,17 +11,17 @@ one of new weights. A process whose values are outdated is replaced before the n
 import os
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from functools import partial
 from importlib.machinery import EXTENSION_SUFFIXES
 from types import CodeType
 from typing import Any, NamedTuple
+from weakref import WeakSet
 
 from meshflow.dependencies import model_parts, states
-from meshflow.dependencies.literals import script_globals
+from meshflow.dependencies.literals import script_globals, texts_in
 from meshflow.dependencies.loaded_files import LoadedFiles
 from meshflow.dependencies.paths import CodeVersion, dependency_name, module_at
 from meshflow.dependencies.recording import REFERENCED
-from meshflow.dependencies.retained_state import RetainedState, code_location, texts_of_cache
+from meshflow.dependencies.retained_state import RetainedState, code_location, parts_of_cache
 from meshflow.interpreter.loaded_modules import file_of, spec_of
 from meshflow.pickling import reducers
 from meshflow.protocol.dependencies import MODEL, POSSIBLE, Dependency, Kind
@@ -83,6 +83,10 @@ class ModuleTracker:
         self._before_deferral: dict[object, RetainedState] = {}
         """The states when the running task has deferred its first path."""
         self._unobserved_caches: dict[int, Any] = {}
+        self._filled_caches: WeakSet[Any] = WeakSet()
+        """Also those of functions that are no longer watched."""
+        self._composed: dict[object, list[str]] = {}
+        """The results of `composed_files` for the running task."""
         self._retaining_count = 0
         self.active = importer.active
         """The code that these modules come from."""
@@ -147,6 +151,8 @@ class ModuleTracker:
 
     def clear_caches(self) -> None:
         """Let all cached functions forget their results."""
+        while self._filled_caches:
+            self._filled_caches.pop().cache_clear()
         for _, state in self._retained_states.values():
             for each in state.caches:
                 each.cache_clear()
@@ -203,15 +209,31 @@ class ModuleTracker:
         keep any of these paths."""
         self._before_deferral = {key: state.current() for key, (_, state) in self._retained_states.items()}
 
+    def composed_files(self, *, only_absolute: bool) -> list[str]:
+        """The files from which compiled code may have loaded the values that the ending task has left behind."""
+        for key, (_, state) in self._retained_states.items():
+            values = [part for function in state.filled() for part in parts_of_cache(function)]
+            values += [state.variables] if state.has_changed else []
+            if values:
+                from meshflow.dependencies.composed_paths import composed_files  # Few tasks need it.
+
+                self._composed[key] = composed_files(values, only_absolute=only_absolute)
+        return [path for paths in self._composed.values() for path in paths]
+
     def record_retained(self, task: EndedTask) -> None:
         """Modules that may have kept something from a task get its dependencies."""
         is_retaining = False
         for key, (name, state) in self._retained_states.items():
             since_deferral = self._before_deferral.pop(key, state)
-            cached = _kept_by_caches(state, task)
+            composed = self._composed.pop(key, [])
+            filled = state.take_filled()
+            for function in filled:
+                self._filled_caches.add(function)
+                state.watch_results(function)
+            cached = _kept_by_caches(state, filled, composed, task)
             changed = []
             if state.has_changed:
-                changed = _kept_by_variables(name, state, since_deferral, task)
+                changed = _kept_by_variables(name, state, since_deferral, composed, task)
                 state.reset()
             if cached or changed:
                 is_retaining |= self._retain(name, cached, task, is_cached=True)
@@ -230,6 +252,8 @@ class ModuleTracker:
         new = [each for each in kept if each not in table]
         table |= dict.fromkeys(new)
         self._add_sources(kept, is_cached=is_cached)
+        if is_cached:
+            self.loaded.add_written(each.name for each in events if each.kind is Kind.WROTE)
         self.has_dependencies |= bool(new)
         return bool(new)
 
@@ -258,7 +282,9 @@ class ModuleTracker:
         return list(found)
 
 
-def _kept_by_caches(state: RetainedState, task: EndedTask) -> list[Dependency]:
+def _kept_by_caches(
+    state: RetainedState, filled: Sequence[Any], composed: Sequence[str], task: EndedTask
+) -> list[Dependency]:
     kept = [
         each
         for each, stack in task.stacks.items()
@@ -266,18 +292,18 @@ def _kept_by_caches(state: RetainedState, task: EndedTask) -> list[Dependency]:
     ]
     if task.loops and (state.has_missed or state.cached_locations & {*map(code_location, task.loops)}):
         kept += task.deferred()
-    for function in state.take_filled():
-        kept += _named_files(task, partial(texts_of_cache, function))
+    for function in filled:
+        kept += _named_files(task, [composed, *parts_of_cache(function)])
     return kept
 
 
 def _kept_by_variables(
-    name: str, state: RetainedState, since_deferral: RetainedState, task: EndedTask
+    name: str, state: RetainedState, since_deferral: RetainedState, composed: Sequence[str], task: EndedTask
 ) -> list[Dependency]:
     """What the module's own code has used or names; if nothing, all that the task has used."""
     file = file_of(sys.modules.get(name))
     in_module = [each for each, stack in task.stacks.items() if any(code.co_filename == file for code in stack)]
-    named = _named_files(task, state.texts)
+    named = _named_files(task, [composed, state.variables])
     kept = [*in_module, *named] if named else [*(in_module or task.stacks), *task.inputs]
     has_loop = any(code.co_filename == file for code in task.loops)
     if task.loops and (has_loop or not in_module or since_deferral.has_changed):
@@ -285,11 +311,12 @@ def _kept_by_variables(
     return kept
 
 
-def _named_files(task: EndedTask, texts: Callable[[], list[str]]) -> list[Dependency]:
-    """The files of a task whose names, or those of their folders, are in these texts. No stack shows who has read them:
-    compiled code is not observed, and neither are the inputs in a step's working folder."""
+def _named_files(task: EndedTask, values: Sequence[object]) -> list[Dependency]:
+    """The files of a task whose names, or those of their folders, are in these values. No stack shows who has read
+    them: compiled code is not observed, and neither are the inputs in a step's working folder."""
     files = [*(each for each in task.stacks if each.kind is Kind.READ), *task.inputs]
-    names = {os.path.basename(text.rstrip("/")) for text in texts()} - {""} if files else set()
+    texts = texts_in(values, has_code=True) if files else ()
+    names = {os.path.basename(text.rstrip("/")) for text in texts} - {""}
     named = [each for each in files if not names.isdisjoint(_names_of(each))]
     for model in [each for each in named if each.name.endswith(model_parts.SUFFIXES)]:
         named += _parts_among(files, model)

@@ -116,8 +116,6 @@ class Observer:
         """The code and the inputs of the running task."""
         self._is_staged = False
         self._run = RunId("")
-        self._task = self._run, ""
-        """The task or map before which loaded files were last compared."""
         self.versions = Versions(of_imported=True)
         """Those of the current run."""
         self._packages: dict[str, None] = {}
@@ -221,14 +219,14 @@ class Observer:
             return False
         return self._modules.loaded.are_outdated(CodeVersion.active(), only_cached=only_cached)
 
-    def enter_task(self, name: str) -> None:
-        """The next attempt belongs to the task or map with this name, before which others may have rewritten files."""
+    def compare_loaded_files(self) -> int:
+        """Between tasks or calls, which may rewrite such files. Returns how many changes were found so far."""
         tracker = self._modules
-        if tracker is None or not tracker.has_dependencies or self._task == (self._run, name):
-            return
-        self._task = self._run, name
+        if tracker is None or not tracker.has_dependencies:
+            return 0
         if tracker.loaded.find_changes(CodeVersion.active()):
             tracker.clear_caches()
+        return tracker.loaded.change_count
 
     def clear_caches(self) -> None:
         """As that of `ModuleTracker`."""
@@ -453,6 +451,8 @@ class Observer:
                 self._handle(lambda *_: trace.finish(), ())
             if recording.has_programs or self._compiled.are_loaded():
                 self._handle(self._record_path_constants, ())
+            if self._is_watching and self._compiled.are_loaded():
+                self._handle(self._record_composed_files, ())
             if recording.deferred.stacks:
                 self._handle(lambda *_: self._record_deferred(recording, recording.deferred.take_all()), ())
             if random_streams.used_identity():
@@ -520,10 +520,14 @@ class Observer:
         may_be_opened = recording.has_programs or self._compiled.are_loaded()
         file_events.record_deferred(recording, paths, may_be_opened=may_be_opened)
 
+    def _record_composed_files(self, recording: Recording, _: object) -> None:
+        for path in self._tracker().composed_files(only_absolute=self._is_staged) if self._compiled.readers() else ():
+            file_events.record_path(recording, path)
+
     def _record_path_constants(self, recording: Recording, _: object) -> None:
         if self._code is not _NO_CODE and self._code.module_count != len(sys.modules):
             self._code.module_count = len(sys.modules)
-            self._code.paths = paths_in(with_imported(self._functions), has_code=True)
+            self._code.paths = self._paths_of_code()
         for path in (*self._code.paths, *paths_in(self._values)):
             if (path[:1] == "/" or not self._is_staged) and states.kind_of(states.status_of(path)) == dependencies.FILE:
                 file_events.record_path(recording, path)
@@ -532,6 +536,15 @@ class Observer:
 
             for pattern in (*queries.patterns_in(self._functions, has_code=True), *queries.patterns_in(self._values)):
                 queries.record_matches(recording, pattern)
+
+    def _paths_of_code(self) -> list[str]:
+        functions = with_imported(self._functions)
+        paths = paths_in(functions, has_code=True)
+        if self._compiled.readers():
+            from meshflow.dependencies.composed_paths import composed_files  # Few tasks need it.
+
+            paths += composed_files(functions, only_absolute=self._is_staged)
+        return paths
 
     @property
     def recording(self) -> Recording:

@@ -31,7 +31,7 @@ REFERENCED = "named"
 MISSING = "missing"
 """The `detail` of such a file if a library has got its path while it did not exist."""
 
-_UNSTABLE = "unsteady"
+UNSTABLE = "unsteady"
 """A state that no file has."""
 
 _HASHED_BYTES = 32 * 1024 * 1024
@@ -459,7 +459,7 @@ class Recording:
         if self._is_recent(found) and self._is_output(path):
             return Dependency(Kind.WROTE, name, FILE)
         if self._referenced.get(path) not in (None, found.st_ino):  # A link or folder on the way was replaced.
-            return Dependency(Kind.READ, name, _UNSTABLE)
+            return Dependency(Kind.READ, name, UNSTABLE)
         return Dependency(Kind.READ, name, self.former_state(path))
 
     def loaded_states(self, events: Iterable[Dependency], code: CodeVersion) -> Iterator[Dependency]:
@@ -483,7 +483,7 @@ class Recording:
 
     def former_state(self, path: str) -> str:
         """The state that a file had at the start, if it still has it; otherwise one that no file has."""
-        return self._state(path) if self.is_older(path) else _UNSTABLE
+        return self._state(path) if self.is_older(path) else UNSTABLE
 
     def _with_effects(self, found: list[Dependency], code: CodeVersion) -> list[Dependency]:
         wrote = Kind.WROTE

@@ -9,16 +9,17 @@ import gc
 import inspect
 import operator
 from collections.abc import Callable, Iterable, MutableMapping
+from itertools import islice
+from opcode import opmap
 from types import CellType, CodeType, FunctionType, ModuleType, SimpleNamespace
 from typing import Any
-
-from meshflow.dependencies.literals import texts_in
 
 _MAX_LENGTH = 1000
 """Of longer containers, only the length is compared."""
 _MAX_CONTAINERS = 5000
 
 _CONTAINERS = (dict, list, set)
+_STORE_ATTRIBUTE = opmap["STORE_ATTR"]
 
 
 class RetainedState:
@@ -43,7 +44,7 @@ class RetainedState:
         """Make the current state the one with which later states are compared."""
         self._short, self._long, self.caches = [], [], []
         seen: dict[int, object] = {}
-        worklist: list[Any] = [vars(self._owner) if isinstance(self._owner, ModuleType) else self._owner]
+        worklist: list[Any] = [self.variables]
         for each in worklist:
             if id(each) in seen or len(seen) > _MAX_CONTAINERS:
                 continue
@@ -73,15 +74,28 @@ class RetainedState:
         """Whether a cached function has been executed."""
         return any(each.cache_info().misses for each in self.caches)
 
-    def take_filled(self) -> list[Any]:
-        """The cached functions that have been executed since this was last asked."""
-        known = self._miss_counts
-        self._miss_counts = {id(each): each.cache_info().misses for each in self.caches}
-        return [each for each in self.caches if self._miss_counts[id(each)] not in (0, known.get(id(each)))]
+    def filled(self) -> list[Any]:
+        """The cached functions that have been executed since `take_filled`."""
+        return [each for each in self.caches if each.cache_info().misses not in (0, self._miss_counts.get(id(each)))]
 
-    def texts(self) -> list[str]:
-        """Those in the variables and the code of its owner."""
-        return texts_in([vars(self._owner) if isinstance(self._owner, ModuleType) else self._owner], has_code=True)
+    def take_filled(self) -> list[Any]:
+        """The same, after which they no longer count."""
+        filled = self.filled()
+        self._miss_counts = {id(each): each.cache_info().misses for each in self.caches}
+        return filled
+
+    def watch_results(self, function: Any) -> None:
+        """The objects that a cached function has returned may load more later, which it then keeps too."""
+        for kind in {type(each) for each in _results_of(function) if self._is_own(type(each).__module__)}:
+            members = (
+                member for base in kind.__mro__ if self._is_own(base.__module__) for member in vars(base).values()
+            )
+            self.cached_locations.update(map(code_location, filter(None, map(_lazy_code, members))))
+
+    @property
+    def variables(self) -> object:
+        """Those of its module, or its function."""
+        return vars(self._owner) if isinstance(self._owner, ModuleType) else self._owner
 
     def _children(self, value: Any) -> Iterable[object]:
         kind = type(value)  # `isinstance` would wake a lazy object.
@@ -105,9 +119,26 @@ class RetainedState:
         return not is_same or list(map(len, self._long)) != self._lengths
 
 
-def texts_of_cache(function: Any) -> list[str]:
-    """Those in the code of a cached function, and in its remembered arguments and results."""
-    return texts_in([function, *gc.get_referents(function)], has_code=True)
+def parts_of_cache(function: Any) -> list[object]:
+    """A cached function, and what leads to its remembered arguments and results."""
+    return [function, *gc.get_referents(function)]
+
+
+def _results_of(function: Any) -> list[object]:
+    """With the elements of tuples, and some other parts of the cache."""
+    parts = gc.get_referents(function)[:_MAX_LENGTH]
+    parts += [value for each in parts if type(each) is dict for value in islice(each.values(), _MAX_LENGTH)]
+    return parts + [value for each in parts if type(each) is tuple for value in each[:_MAX_LENGTH]]
+
+
+def _lazy_code(member: Any) -> CodeType | None:
+    """That of a member of a class, if it may fill an attribute of an existing object on first use."""
+    if type(member) is functools.cached_property:
+        return getattr(member.func, "__code__", None)
+    function = member.fget if type(member) is property else member
+    if type(function) is not FunctionType or function.__name__ in ("__init__", "__post_init__"):
+        return None
+    return function.__code__ if _STORE_ATTRIBUTE in function.__code__.co_code[::2] else None
 
 
 def code_location(code: CodeType) -> tuple[str, int]:

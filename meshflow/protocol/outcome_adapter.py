@@ -112,8 +112,8 @@ _NOTE_STARTS = {
     Topic.BLOCKED_CLEANUP: "note: a deadlock has kept these tasks from cleaning up: ",
     Topic.RELOADED: "note: each task has filled its own copy of ",
     Topic.REPLACED_PROCESS: "note: processes were replaced after tasks, and have lost the results of ",
-    Topic.LOADED_AGAIN: "note: cached functions have loaded files again that had changed during the run: ",
-    Topic.OLD_VALUES: "note: modules may have kept old values from files that have changed during the run: ",
+    Topic.LOADED_AGAIN: "note: cached functions have loaded changed files again: ",
+    Topic.OLD_VALUES: "note: variables may have kept old values from changed files: ",
 }
 _ANY_NOTE_START = tuple(_NOTE_STARTS.values())
 _TOPICS_BY_STEP = (

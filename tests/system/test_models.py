@@ -25,11 +25,17 @@ READERS = {
         "def read(path):\n    count_load()\n    with netCDF4.Dataset(path) as file:\n        return int(file.gain)"
     ),
 }
-PATHS = {"literal": "'models/weights.nc'", "global": "WEIGHTS", "joined": "os.path.join(FOLDER, 'weights.nc')"}
+PATHS = {
+    "literal": "'models/weights.nc'",
+    "global": "WEIGHTS",
+    "joined": "os.path.join(FOLDER, 'weights.nc')",
+    "formatted": "f'{FOLDER}/{STEM}.nc'",
+}
 
 HEAD = """
 import ctypes, functools, os
 FOLDER = {folder!r}
+STEM = "weights"
 {weights}
 def count_load():  # Nothing observes this, as nothing observes a compiled reader.
     loads = ctypes.pythonapi.open({loads!r}, os.O_WRONLY | os.O_APPEND)
@@ -47,6 +53,10 @@ HOLDERS = {
     "object": (
         "class Model:\n    @functools.cached_property\n    def gain(self):\n        return read(PATH)\n"
         "MODEL = Model()\ndef gain():\n    return MODEL.gain"
+    ),
+    "cached-object": (
+        "class Model:\n    @functools.cached_property\n    def gain(self):\n        return read(PATH)\n"
+        "@functools.cache\ndef shared():\n    return Model()\ndef gain():\n    return shared().gain"
     ),
     "result": "def gain():\n    return read(PATH)",
 }
@@ -153,7 +163,10 @@ def cases():
 QUICK = (
     "tasks-global-late-import-compiled-global-cache",
     "tasks-object-script-compiled-literal-cache",
+    "tasks-lazy-global-script-compiled-formatted-cache",
     "warm-cached-script-compiled-global-cache",
+    "warm-cached-module-compiled-formatted-cache",
+    "warm-cached-object-script-python-joined-cache",
     "warm-global-late-import-compiled-joined-no_cache",
     "warm-lazy-global-module-python-joined-no_cache",
     "calls-cached-script-python-joined-cache",
@@ -510,7 +523,7 @@ TEXT_READER = (
 def test_a_cached_function_loads_undeclared_weights_again_that_change_within_a_run(calm: RealMesh, tmp_path) -> None:
     results, messages = output_of(calm, tmp_path, REWRITTEN, model=TEXT_READER + HOLDERS["cached"])
     assert results == [[1] * 4, [2] * 4]
-    assert "cached functions have loaded files again" in messages
+    assert "loaded changed files again" in messages
     assert "old values" not in messages
 
 
@@ -551,4 +564,76 @@ def test_the_files_that_a_loop_works_on_do_not_reload_its_model(calm: RealMesh, 
     loads, messages = output_of(calm, tmp_path, program, loader=LOADERS[loader] + helpers)
     assert (tmp_path / "count.txt").read_text() == "12"
     assert len({*loads}) <= SLOTS
-    assert "changed during the run" not in messages
+    assert "changed files" not in messages
+
+
+ROUNDS = {
+    "task calls": """
+        @meshflow.task
+        def loop():
+            found = []
+            for gain in (1, 2, 3):
+                meshflow.task(train)(gain).result()
+                found.append(meshflow.task(predict).map([1] * 4).result())
+            return found
+        @meshflow.workflow
+        def main():
+            return loop()
+        def rounds(client):
+            return client.submit(main).result()
+    """,
+    "calls": """
+        def rounds(client):
+            found = []
+            for gain in (1, 2, 3):
+                client.submit(train, gain).result()
+                found.append(client.gather(client.map(predict, [1] * 4)))
+            return found
+    """,
+}
+
+
+def output_of_rounds(mesh: RealMesh, folder: Path, way: str, holder: str):
+    program = f"""
+        import json, pathlib, time, meshflow, model
+        def train(gain):
+            pathlib.Path("weights.txt").write_text(str(gain))
+        def predict(row):
+            time.sleep(0.05)
+            return model.gain() * row
+        {ROUNDS[way]}
+        if __name__ == "__main__":
+            with meshflow.Client() as client:
+                print(json.dumps(rounds(client)))
+    """
+    return output_of(mesh, folder, program, model=TEXT_READER + HOLDERS[holder])
+
+
+@pytest.mark.parametrize("holder", ["cached", "cached-object"])
+@pytest.mark.parametrize("way", ROUNDS)
+def test_rounds_of_training_and_prediction_get_new_weights(calm: RealMesh, tmp_path: Path, way, holder) -> None:
+    assert output_of_rounds(calm, tmp_path, way, holder)[0] == [[gain] * 4 for gain in (1, 2, 3)]
+
+
+def test_calls_warn_once_of_a_variable_with_old_weights(calm: RealMesh, tmp_path: Path) -> None:
+    assert output_of_rounds(calm, tmp_path, "calls", "lazy-global")[1].count("may have kept old values") == 1
+
+
+def test_loaders_that_write_a_large_file_do_not_clear_each_other(calm: RealMesh, tmp_path: Path) -> None:
+    program = """
+        import functools, json, os, pathlib, time, meshflow
+        @functools.cache
+        def model():
+            pathlib.Path("converted.bin").write_bytes(bytes(2**21))
+            return len(pathlib.Path("converted.bin").read_bytes()), os.urandom(8).hex()
+        @meshflow.task
+        def predict():
+            time.sleep(0.05)
+            return model()[1]
+        @meshflow.workflow
+        def loop():
+            return [predict() for _ in range(12)]
+        if __name__ == "__main__":
+            print(json.dumps(meshflow.Client().submit(loop).result()))
+    """
+    assert len({*output_of(calm, tmp_path, program)[0]}) <= SLOTS

@@ -224,12 +224,12 @@ WORDINGS = {
         "to load only once, let each task end or undo what it has started",
     ),
     Topic.LOADED_AGAIN: Wording(
-        "cached functions have loaded files again that had changed during the run: ",
-        "to keep a value, return it from a task",
+        "cached functions have loaded changed files again: ",
+        "to keep the first value, pass it as an argument",
     ),
     Topic.OLD_VALUES: Wording(
-        "modules may have kept old values from files that have changed during the run: ",
-        "other processes get the new ones, so call a function with @functools.cache in the task instead",
+        "variables may have kept old values from changed files: ",
+        "new processes get the new ones; to get them everywhere, load in a function with @functools.cache",
     ),
     Topic.OLD_VERSIONS: Wording("replaced files take room in ", "meshflow gc --old-files FOLDER removes them"),
 }
@@ -252,6 +252,11 @@ CALL_WORDINGS = {
 CALL_FOLDER = Wording("calls have used relative paths in ", f"to use your folder, {_MOVE_CALLS}")
 """Calls have no run. Their processes print the sentence, and the client leaves out the repetitions."""
 
+PRINTED_TOPICS = (Topic.LOADED_AGAIN, Topic.OLD_VALUES)
+"""The same holds for these."""
+
+_PRINTED_STARTS = tuple(f"note: {each.start}" for each in (CALL_FOLDER, *map(WORDINGS.__getitem__, PRINTED_TOPICS)))
+
 
 def merged(known: tuple[Note, ...], further: Iterable[Note]) -> tuple[Note, ...]:
     """The known notes, and the further notes that say something new."""
@@ -271,8 +276,8 @@ def sentences(notes: Sequence[Note]) -> Iterator[str]:
 def without_repetitions(output: str, told: dict[str, None]) -> str:
     """The output of calls without the sentences that were `told`. The others are added to these."""
     kept = []
-    for line in output.splitlines(keepends=True) if CALL_FOLDER.start in output else (output,):
+    for line in output.splitlines(keepends=True) if "note: " in output else (output,):
         kept += [] if line in told else [line]
-        if line.startswith(f"note: {CALL_FOLDER.start}"):
+        if line.startswith(_PRINTED_STARTS):
             told[line] = None
     return "".join(kept)

@@ -95,7 +95,7 @@ _FILES_S = 200e-6
 longer one finds what it has left."""
 
 _PAUSE_S = 0.2
-"""Calls get new weights only after such a pause, so a file that keeps changing does not replace a busy process."""
+"""Only after such a pause do calls get a new process, so a folder that keeps changing does not replace a busy one."""
 
 _SLOW_S = 0.2
 """A task that takes so long may have loaded a model (`reloads.py`)."""
@@ -187,6 +187,8 @@ class TaskRunner:
         self._import_log = ImportLog()
         self._meter = Meter()
         self._calls_ended_at = 0.0
+        self._mapped: tuple[RunId, str] | None = None
+        """The map of the last task, if it was an instance."""
         self._slow_tasks: SlowTasks | None = None
         self._workflow_id = RunId("")
         self._dag_name = ""
@@ -376,7 +378,7 @@ class TaskRunner:
         client = TaskClient(self._link, number)
         host = None
         error_text = ""
-        observer.enter_task(job.mapped if isinstance(job, InstanceJob) else name)
+        self._compare_loaded_files(job)
         try:
             ended = self._start.enter(self._bundle(job), job, self._link, client)
             if ended is None:
@@ -429,6 +431,13 @@ class TaskRunner:
         if spare.folder is not None:
             spare.settle(keep=not is_last and self._link.has_task())
         return TimedEnd(ended, started_at, ended_at, is_last, client.has_signalled)
+
+    def _compare_loaded_files(self, job: SingleJob) -> None:
+        """All instances of a map keep one model. The maps of calls share their names, so these are not told apart."""
+        mapped = (job.attempt.run, job.mapped) if isinstance(job, InstanceJob) and job.called is None else None
+        if mapped is None or mapped != self._mapped:
+            observer.compare_loaded_files()
+        self._mapped = mapped
 
     def _after_slow_task(self, job: SingleJob, name: str, ended: AttemptEnd, *, is_last: bool) -> AttemptEnd:
         from meshflow.processes.runner import reloads  # Few tasks need it.

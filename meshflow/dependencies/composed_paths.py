@@ -1,0 +1,80 @@
+"""The files whose paths code may have composed of its texts, as in `load(f"{FOLDER}/{name}.onnx")`.
+
+Nobody observes such a path on its way to compiled code. The search appends one text after the other, and follows only
+the beginnings of paths that exist.
+"""
+
+import os
+import re
+from bisect import bisect_left
+from collections.abc import Iterable, Iterator, Sequence
+from functools import lru_cache
+from itertools import islice
+
+from meshflow.dependencies import states
+from meshflow.dependencies.literals import integers_in, texts_in
+from meshflow.dependencies.named_files import is_file
+from meshflow.dependencies.paths import absolute_path
+from meshflow.system import file_times, lookup_watch
+
+_MAX_TEXTS = 2000
+_MAX_LENGTH = 500
+_MAX_ATTEMPTS = 50_000
+_MAX_LEVELS_UP = 3
+
+_PLACEHOLDER = re.compile(r"\{[\w:]*\}|%\d*[sd]")
+_has_suffix = re.compile(r"\.[A-Za-z]\w{0,15}$|^\.$").search
+
+
+def composed_files(values: Sequence[object], *, only_absolute: bool = False) -> list[str]:
+    """Their paths, for these functions and values. A path that is one of the texts is left out."""
+    short = islice((each for each in texts_in(values, has_code=True) if len(each) < _MAX_LENGTH), _MAX_TEXTS)
+    texts = [part for text in short for part in _PLACEHOLDER.split(text)]
+    if not any(map(_has_suffix, texts)):
+        return []
+    variables = (os.environ.get(name, "") for name in texts if name.isidentifier())
+    numbers = (form % each for each in integers_in(values)[:_MAX_TEXTS] for form in ("%d", "%02d", "%03d", "%04d"))
+    parts = dict.fromkeys(filter(None, (*texts, *variables, *numbers)))
+    starts = [each for each in parts if each.startswith("/") or not only_absolute]
+    with lookup_watch.unwatched():
+        return [path for path in _beginnings(starts, [*parts]) if path not in parts and is_file(path)]
+
+
+def _beginnings(starts: Iterable[str], parts: Sequence[str]) -> Iterator[str]:
+    folders = _Folders()
+    found = [each for each in starts if each != "/" and folders.have_path_with(each)]
+    seen = {*found}
+    for path in islice((beginning + part for beginning in found for part in parts), _MAX_ATTEMPTS):
+        if path not in seen and _is_normal(path) and folders.have_path_with(path):
+            seen.add(path)
+            found.append(path)
+            yield path
+
+
+def _is_normal(path: str) -> bool:
+    """Otherwise texts such as a dot would give endless paths to the same files."""
+    return "//" not in path and "/./" not in path and path.count("../") <= _MAX_LEVELS_UP
+
+
+class _Folders:
+    """Those at which one search has looked."""
+
+    def __init__(self) -> None:
+        self._names: dict[str, list[str]] = {}
+
+    def have_path_with(self, beginning: str) -> bool:
+        """Whether the path of any file or folder begins like this."""
+        cut = beginning.rfind("/") + 1
+        folder, start = beginning[:cut], beginning[cut:]
+        if folder not in self._names:
+            path = absolute_path(folder or ".")
+            status = states.status_of(path)
+            self._names[folder] = [] if status is None else _sorted_names(path, file_times.identity(path, status))
+        names = self._names[folder]
+        place = bisect_left(names, start)
+        return place < len(names) and names[place].startswith(start)
+
+
+@lru_cache(maxsize=16)
+def _sorted_names(folder: str, _identity: object) -> list[str]:
+    return sorted(["..", *(each.name for each in states.entries_of(folder))])

@@ -1,0 +1,44 @@
+"""The files that a formatted path may name."""
+
+import os
+
+import pytest
+
+from meshflow.dependencies.composed_paths import composed_files
+
+FILES = ["models/a.onnx", "models/b.onnx", "models/v2/net.onnx", "models/epoch_007.bin", "frames/a.png", "a.onnx.txt"]
+
+
+@pytest.fixture(autouse=True)
+def project(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("MODEL_HOME", str(tmp_path / "models"))
+    for name in FILES:
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).touch()
+
+
+@pytest.mark.parametrize(
+    ("function", "arguments"),
+    [
+        (lambda name: f"models/{name}.onnx", ["a"]),
+        (lambda folder, name: folder + "/" + name + ".onnx", ["./models", "b"]),
+        (lambda version: f"models/v{version}/net.onnx", [2]),
+        (lambda epoch: f"models/epoch_{epoch:03d}.bin", [7]),
+        (lambda name, kind: f"models/{name}.{kind}", ["a", "onnx"]),
+        (lambda: f"{os.environ['MODEL_HOME']}/b.onnx", []),
+        (lambda name: f"frames/../models/{name}.onnx", ["a"]),
+        (lambda name: "models/{}.onnx".format(name), ["a"]),  # noqa: UP032
+        (lambda name: "models/%s.onnx" % name, ["b"]),  # noqa: UP031
+    ],
+)
+def test_it_finds_only_the_path_that_the_function_makes(function, arguments):
+    assert composed_files([function, *arguments]) == [function(*arguments)]
+
+
+def test_a_step_gets_no_relative_paths():
+    assert composed_files([lambda name: f"models/{name}.onnx", "a"], only_absolute=True) == []
+
+
+def test_texts_for_endless_paths_end():
+    assert "models/a.onnx" in composed_files([".", "..", "/", "models", "a", "onnx", *map(str, range(20))])
