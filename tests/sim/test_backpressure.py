@@ -2,6 +2,7 @@
 
 import random
 from collections import Counter
+from dataclasses import replace
 from functools import partial
 from itertools import pairwise
 
@@ -141,9 +142,9 @@ def mesh(seed, node_count=2):
     return cluster
 
 
-def completed(shape, rows):
+def completed(shape, rows, node_count=2):
     """The most large results that nodes have had at once, and the seconds of the run."""
-    cluster = mesh(1)
+    cluster = mesh(1, node_count)
     began_at = cluster.now
     run = shape(Dag(rows)).submit(cluster)
     peak = 0
@@ -164,6 +165,26 @@ def test_memory_does_not_grow_with_the_rows_and_the_slow_stage_stays_busy(name):
     assert took_s < 1.1 * 100 * SLOW_S + (3.0 if name == "model from a task" else 0.0) + 1.0
 
 
+def failing_once(dag, seed, delay_s=0.0):
+    rng = random.Random(seed)
+    for name in [name for name in dag.tasks if rng.random() < 0.2]:
+        dag.tasks[name] = replace(dag.tasks[name], failures=1)
+        dag.options[name] |= {"retries": 1, "retry_delay_s": delay_s}
+    return dag
+
+
+@pytest.mark.parametrize("node_count", [2, 10])
+@pytest.mark.parametrize("seed", range(3))
+def test_a_long_running_total_stays_bounded_on_many_slots_and_after_failures(seed, node_count):
+    peak, _ = completed(lambda dag: failing_once(running_total(dag), seed), 200, node_count)
+    assert peak <= 60
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_running_total_goes_on_after_delayed_retries(seed):
+    completed(lambda dag: failing_once(running_total(dag), seed, delay_s=0.3), 100)
+
+
 @pytest.mark.parametrize("name", UNBOUNDED)
 def test_a_run_that_needs_many_rows_at_once_completes(name):
     completed(UNBOUNDED[name], 48)
@@ -175,7 +196,7 @@ def test_results_pile_up_without_backpressure(monkeypatch):
 
 
 def test_a_backlog_with_the_results_for_incomplete_groups_would_deadlock(monkeypatch):
-    monkeypatch.setattr(backlog, "_with_awaited", lambda fold, stages, consumer, stage: [consumer])
+    monkeypatch.setattr(backlog, "_with_awaited", lambda fold, stages, consumer, stage, known: [consumer])
     with pytest.raises(AssertionError, match="deadlock"):
         completed(UNBOUNDED["groups"], 48)
 

@@ -14,7 +14,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Container, Iterable, Sequence
 
 from meshflow.core.backlog_limits import BACKLOG_BYTES, SPARE_COUNT
-from meshflow.core.run.backlog import Backlog, tasks_until_consumed, waiting_bytes
+from meshflow.core.run.backlog import Backlog, next_producers, tasks_until_consumed, waiting_bytes
 from meshflow.core.run.dagrun import DagRun
 from meshflow.core.run.holders import callers_of
 from meshflow.core.run.packs import expand_packs
@@ -101,6 +101,8 @@ class Backpressure:
             window.running[task] = None
         if task in self._dependents:
             self._review(self._dependents.pop(task))
+        if self._fold.attempts[task] > 1:  # While it has waited, the later links of a running total could not count.
+            self._review(each for child in self._fold.children(task) for each in next_producers(self._fold, child))
 
     def _note_end(self, task: int, *, is_repeated: bool) -> None:
         window = self._touch(task)
@@ -125,19 +127,34 @@ class Backpressure:
 
     def _review(self, producers: Iterable[int]) -> None:
         """Decide anew whether the results of these tasks are in a backlog."""
-        fold = self._fold
-        for producer in producers if fold.stop is Stop.NONE else ():
+        worklist = [*producers] if self._fold.stop is Stop.NONE else []
+        for producer in worklist:
             stage = self._stages.of(producer)
-            if stage is None:
-                continue
-            tasks = tasks_until_consumed(fold, self._stages, producer)
-            if tasks or stage in self._backlogs:
-                backlog = self._backlogs.get(stage) or self._backlogs.setdefault(stage, Backlog())
-                backlog.set(producer, waiting_bytes(fold, self._stages, producer, tasks[0]) if tasks else 0)
-                self._changed[stage] = None
-            for task in tasks:
-                self._dependents.setdefault(task, {})[producer] = None
-            self._needed |= {task: None for task in tasks[1:] if self.is_holding(task)}
+            if stage is not None:
+                worklist += self._review_one(producer, stage)
+
+    def _review_one(self, producer: int, stage: int) -> list[int]:
+        """Returns the producers for which the answer may have changed with this one."""
+        fold = self._fold
+        backlog = self._backlogs.get(stage) or Backlog()
+        tasks = tasks_until_consumed(fold, self._stages, producer, backlog.consumers)
+        if not tasks and stage not in self._backlogs:
+            return []
+        self._backlogs[stage] = backlog
+        self._changed[stage] = None
+        affected: list[int] = []
+        if tasks and tasks[0] not in backlog.consumers:
+            later = (each for each in next_producers(fold, tasks[0]) if self._stages.of(each) == stage)
+            affected += [each for each in later if each != producer and each not in backlog.sizes]
+        former = backlog.remove(producer)
+        if tasks:
+            backlog.add(producer, tasks[0], waiting_bytes(fold, self._stages, producer, tasks[0]))
+        if former is not None and former not in backlog.consumers:
+            affected += self._dependents.pop(former, ())
+        for task in tasks:
+            self._dependents.setdefault(task, {})[producer] = None
+        self._needed |= {task: None for task in tasks[1:] if self.is_holding(task)}
+        return affected
 
     def throttle(self) -> list[int]:
         """Give windows to the stages with large backlogs. Returns their tasks, which must pass the holds again."""
@@ -205,8 +222,12 @@ class Backpressure:
 
     def _is_needed(self, task: int) -> bool:
         """A consumer itself may be held: the backlog of its own stage then shrinks first."""
-        producers = self._dependents.get(task, ())
-        return any(task in tasks_until_consumed(self._fold, self._stages, each)[1:] for each in producers)
+        for producer in self._dependents.get(task, ()):
+            stage = self._stages.of(producer)
+            assert stage is not None, producer
+            if task in tasks_until_consumed(self._fold, self._stages, producer, self._backlogs[stage].consumers)[1:]:
+                return True
+        return False
 
     def is_holding(self, task: int) -> bool:
         """Whether a task waits for `release`."""
