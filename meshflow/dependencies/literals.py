@@ -16,7 +16,7 @@ from meshflow.interpreter.loaded_modules import file_of, is_installed, variable
 
 _MAX_OBJECTS = 20_000
 _MAX_INTEGER = 10**20
-_PATH_LIKE = re.compile(r"[^\n\0]{0,1000}(?:/[^\n\0/]{1,255}|\w\.[A-Za-z]\w{0,7})")
+_PATH_LIKE = re.compile(r"[^\n\0]{0,1000}(?:/[^\n\0/]{1,255}|\w\.[A-Za-z]\w{0,15})")
 _SETTINGS_PACKAGES = ("argparse", "configparser", "omegaconf")
 _NUMBERS = (int, float, complex, bool)
 _PLAIN = (*_NUMBERS, str)
