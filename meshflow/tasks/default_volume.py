@@ -40,20 +40,25 @@ def set_default_volume(steps: Sequence["Step"], arguments: Mapping[str, object],
 
 def _first_inputs(step: "Step", arguments: Mapping[str, object]) -> list[str]:
     """Its inputs as far as they are known, for a map those of the first row."""
+    values = step._known_values(arguments) | _first_row(step)
+    return [key for name in step._inputs for key in name.static_keys(values)]
+
+
+def _first_row(step: "Step") -> dict[str, str | PurePath]:
+    """The possible paths among its known arguments, by their names."""
     cells = [
         next(iter(each), None) if isinstance(each, list | tuple) else each for each in step._lists or step._arguments
     ]
     values = dict(zip(step._column_names(), cells, strict=False))
     values |= {name: value for row in cells if type(row) is dict for name, value in row.items()}
-    paths = {name: value for name, value in values.items() if isinstance(value, str | PurePath)}
-    return [key for name in step._inputs for key in name.static_keys(step._known_values(arguments) | paths)]
+    return {name: value for name, value in values.items() if isinstance(value, str | PurePath)}
 
 
 def _reads_project(step: "Step", arguments: Mapping[str, object], elsewhere: Sequence[Pattern]) -> bool:
     """Whether an input is known to be a relative path that no step writes to another volume."""
     rows = [row for each in (step._arguments, *step._lists) if isinstance(each, list | tuple) for row in each[:1]]
     values = {name: value for row in rows if type(row) is dict for name, value in row.items() if type(value) is str}
-    known = values | step._known_values(arguments)
+    known = _first_row(step) | values | step._known_values(arguments)
     texts = [text for name in step._inputs for text in name.patterns(known)]
     relative = [Pattern(text) for text in texts if text != ALL and not text.startswith(("/", "~/", "$"))]
     return any(not any(other.text == ALL or each.may_overlap(other) for other in elsewhere) for each in relative)

@@ -10,6 +10,7 @@ from textwrap import dedent
 
 import pytest
 
+from meshflow.dependencies.literals import paths_in
 from tests.skips import LONG
 from tests.system.real_mesh import PATIENCE_S, RealMesh
 
@@ -637,3 +638,26 @@ def test_loaders_that_write_a_large_file_do_not_clear_each_other(calm: RealMesh,
             print(json.dumps(meshflow.Client().submit(loop).result()))
     """
     assert len({*output_of(calm, tmp_path, program)[0]}) <= SLOTS
+
+
+def test_a_file_name_with_a_long_suffix_counts_as_a_path() -> None:
+    assert paths_in(["model.safetensors", "a few words."]) == ["model.safetensors"]
+
+
+@pytest.mark.parametrize("options", ["", "batch_size=2, "], ids=["rows", "slices"])
+def test_the_only_input_may_be_a_relative_path_in_the_list(calm: RealMesh, tmp_path: Path, options) -> None:
+    program = f"""
+        import json, pathlib, meshflow
+        @meshflow.task({options}inputs=["$paths"])
+        def read(paths):
+            is_slice = isinstance(paths, list)
+            return [pathlib.Path(path).read_text() for path in paths] if is_slice else pathlib.Path(paths).read_text()
+        @meshflow.workflow
+        def texts():
+            return read.map([f"{{name}}.txt" for name in "abc"])
+        if __name__ == "__main__":
+            print(json.dumps(meshflow.Client().submit(texts).result()))
+    """
+    for name in "abc":
+        (tmp_path / f"{name}.txt").write_text(name.upper())
+    assert output_of(calm, tmp_path, program)[0] == ["A", "B", "C"]
