@@ -71,9 +71,9 @@ def loop_of_maps(dag, rows_per_map):
     return dag
 
 
-def running_total(dag):
+def running_total(dag, stages=("decode", "infer")):
     """Each `infer` needs the one before it, and the first `decode` is late."""
-    dag.loop("decode", "infer")
+    dag.loop(*stages)
     dag.tasks["decode"] = Program(1.0, is_large=True)
     dag.edges[:0] = pairwise(name for name in dag.tasks if name.startswith("infer"))
     return dag
@@ -87,6 +87,7 @@ def without_options(dag):
 BOUNDED = {
     "running total": running_total,
     "running total without a limit": lambda dag: without_options(running_total(dag)),
+    "running total after two stages": lambda dag: without_options(running_total(dag, ("read", "decode", "infer"))),
     "two stages": lambda dag: dag.map("decode").map("infer", "decode", **LAST),
     "three stages": lambda dag: dag.map("read").map("decode", "read").map("infer", "decode", **LAST),
     "slow middle": lambda dag: (

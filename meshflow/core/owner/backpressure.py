@@ -197,7 +197,8 @@ class Backpressure:
             shapes = self._fold.tasks.shapes
             later = {task: shapes[task] for task in self._fold.later_steps(loop)}
             has_options = any(each.limit or each.needs or each.queue != shapes[loop].queue for each in later.values())
-            self._restricted[loop] = has_options or self._has_serial_consumers(loop, later)
+            loops = (task for task in (loop, *later) if self._stages.of(task) == task)
+            self._restricted[loop] = has_options or any(self._has_serial_consumers(each, later) for each in loops)
         return self._restricted[loop]
 
     def _has_serial_consumers(self, loop: int, later: Container[int]) -> bool:
