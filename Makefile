@@ -88,7 +88,8 @@ quick: $(VENV)/.test ## Run the quick tests and the examples, for example on ano
 	@$(PYTEST) $(PARALLEL) $(QUICK_SYSTEM)
 
 # tests/costs has the counts of this pandas.
-EXTRAS := duckdb h5py netCDF4 pandas==3.1.2 pillow polars pyarrow pydantic-settings python-dotenv scikit-learn xarray zarr
+EXTRAS := duckdb h5py netCDF4 onnxruntime pandas==3.1.2 pillow polars pyarrow pydantic-settings python-dotenv \
+	safetensors scikit-learn xarray zarr
 
 extras: $(VENV)/.test ## Install pandas, scikit-learn, xarray and other small libraries without which some tests skip
 	@$(call install,$(EXTRAS))

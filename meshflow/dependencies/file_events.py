@@ -238,8 +238,11 @@ def on_database(recording: Recording, frame: FrameType | None, path: Any) -> Non
 
         text = unquote(urlsplit(text).path)
     if text not in ("", ":memory:") and frames.is_observed(frame) and (absolute := _absolute(recording, text)):
+        recording.has_databases = True
         recording.watch_file(absolute)
-        if "mode=ro" not in os.fsdecode(path):
+        if "mode=ro" in os.fsdecode(path):
+            recording.add_reference(absolute)
+        else:
             recording.add_output(absolute)
         recording.add_read(f"{absolute}-wal")  # Rows of a writer that is still open.
 

@@ -2,6 +2,7 @@
 Also finds the packages among them."""
 
 import functools
+import gc
 import re
 import sys
 from collections.abc import Iterable, Iterator, Sequence
@@ -67,6 +68,14 @@ def packages_in(values: Iterable[object]) -> list[str]:
         )
     tops = {name.partition(".")[0] for name in names if isinstance(name, str)} - sys.stdlib_module_names - {"meshflow"}
     return sorted(top for top in tops if is_installed(file_of(sys.modules.get(top)) or ""))
+
+
+def refers_to_any(functions: Iterable[object], others: Iterable[object]) -> bool:
+    """Whether the user's code in these functions leads to one of the others."""
+    wanted = {*map(id, others)}
+    found = _reachable(functions, True)
+    cells = [cell for each in found if type(each) is FunctionType for cell in each.__closure__ or ()]
+    return any(id(each) in wanted for each in (*found, *_reachable(gc.get_referents(*cells), True)))
 
 
 def script_globals(function: object) -> list[dict[str, object]]:

@@ -5,7 +5,7 @@ new one. So cached functions load again, variables keep their values, and the us
 """
 
 import os
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 
 from meshflow.dependencies import states
 from meshflow.dependencies.check import ON_DISK, current_state, first_change, own_view
@@ -34,14 +34,14 @@ class LoadedFiles:
         self.change_count = 0
         """How many changes `find_changes` has found."""
 
-    def add(self, sources: Iterable[Dependency], *, is_cached: bool) -> None:
-        """A value was loaded from these; `is_cached`: by a cached function."""
+    def add(self, sources: Iterable[Dependency], code: CodeVersion, *, is_cached: bool) -> None:
+        """The ending task has loaded a value from these; `is_cached`: in a cached function."""
         table = self._of_caches if is_cached else self._of_variables
         for each in sources:
             table[each] = None
-            if each.kind is not Kind.READ or each.state == UNSTABLE:
+            if each in self._unchanged or not _is_comparable(each, code, is_cached=is_cached):
                 continue
-            self._unchanged.setdefault(each, None)
+            self._unchanged[each] = None
             self._changed.pop(each, None)
             if is_cached and each.name in self._changed_names:
                 task_notes.add(Note(Topic.LOADED_AGAIN, each.name))
@@ -65,21 +65,23 @@ class LoadedFiles:
         inputs = (each for each in events if each.kind is Kind.INPUT)
         return any(self._inputs.get((each.detail, each.name), each.state) != each.state for each in inputs)
 
-    def find_changes(self, code: CodeVersion) -> bool:
-        """Look for files with a new content. Returns whether a cached function has loaded one of them."""
+    def find_changes(self, code: CodeVersion) -> list[str]:
+        """Look for changes. Returns the names of those after which cached functions must load again."""
         changed = [each for each in self._unchanged if self._has_new_content(each, code)]
         if not changed:
-            return False
+            return []
         connected = _files_open_for_writing()  # A connection to a database sees the changes itself.
-        is_cache_outdated = False
+        names = []
         for each in changed:
             del self._unchanged[each]
-            if os.path.realpath(code.path_of(each.name)) not in connected:
-                self._changed[each] = None
-                self._changed_names.add(each.name)
-                self.change_count += 1
-                is_cache_outdated |= each in self._of_caches and each.name not in self._written
-        return is_cache_outdated
+            if os.path.realpath(code.path_of(each.name)) in connected:
+                continue
+            self._changed[each] = None
+            self._changed_names.add(each.name)
+            self.change_count += 1
+            if each in self._of_caches and each.name not in self._written:
+                names.append(each.name)
+        return names
 
     def _has_new_content(self, file: Dependency, code: CodeVersion) -> bool:
         path = code.path_of(file.name)
@@ -92,10 +94,12 @@ class LoadedFiles:
         self._unchanged[file] = identity
         return current_state(file, code) != file.state
 
-    def forget_caches(self) -> set[Dependency]:
-        """The cached functions have forgotten their results. Returns the sources that no value has any more."""
-        forgotten = self._of_caches.keys() - self._of_variables.keys()
-        self._of_caches.clear()
+    def forget_cached(self, names: Container[str]) -> set[Dependency]:
+        """No cached function has anything from these any more. Returns the sources that no variable has either."""
+        cleared = {each for each in self._of_caches if each.name in names}
+        for each in cleared:
+            del self._of_caches[each]
+        forgotten = cleared - self._of_variables.keys()
         for each in forgotten:
             self._unchanged.pop(each, None)
         return forgotten
@@ -104,10 +108,18 @@ class LoadedFiles:
         """Add a note for each changed file that the running task has inherited, and not read itself."""
         if not self._changed:
             return
-        read = {each.name for each in events if each.kind is Kind.READ}
+        read = {each.name for each in events}
         for each in inherited:
             if each in self._changed and each.name not in read:
                 task_notes.add(Note(Topic.OLD_VALUES, each.name))
+
+
+def _is_comparable(source: Dependency, code: CodeVersion, *, is_cached: bool) -> bool:
+    """A loader may look for the latest checkpoint. A folder that its own task has changed is one for outputs."""
+    if source.kind is Kind.READ:
+        return source.state != UNSTABLE
+    is_search = source.kind is Kind.LINK or (is_cached and source.kind in (Kind.LISTED, Kind.EXISTS))
+    return is_search and current_state(source, code) == source.state
 
 
 def _files_open_for_writing() -> set[str]:

@@ -10,18 +10,18 @@ one of new weights. A process whose values are outdated is replaced before the n
 
 import os
 import sys
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from importlib.machinery import EXTENSION_SUFFIXES
 from types import CodeType
 from typing import Any, NamedTuple
-from weakref import WeakSet
 
 from meshflow.dependencies import model_parts, states
+from meshflow.dependencies.filled_caches import FilledCaches, note_loads_per_folder
 from meshflow.dependencies.literals import script_globals, texts_in
 from meshflow.dependencies.loaded_files import LoadedFiles
 from meshflow.dependencies.paths import CodeVersion, dependency_name, module_at
 from meshflow.dependencies.recording import REFERENCED
-from meshflow.dependencies.retained_state import RetainedState, code_location, parts_of_cache
+from meshflow.dependencies.retained_state import RetainedState, parts_of_cache
 from meshflow.interpreter.loaded_modules import file_of, spec_of
 from meshflow.pickling import reducers
 from meshflow.protocol.dependencies import MODEL, POSSIBLE, Dependency, Kind
@@ -83,8 +83,7 @@ class ModuleTracker:
         self._before_deferral: dict[object, RetainedState] = {}
         """The states when the running task has deferred its first path."""
         self._unobserved_caches: dict[int, Any] = {}
-        self._filled_caches: WeakSet[Any] = WeakSet()
-        """Also those of functions that are no longer watched."""
+        self._caches = FilledCaches()
         self._composed: dict[object, list[str]] = {}
         """The results of `composed_files` for the running task."""
         self._retaining_count = 0
@@ -149,15 +148,13 @@ class ModuleTracker:
         """Its call has ended."""
         self._retained_states.pop(_FUNCTION, None)
 
-    def clear_caches(self) -> None:
-        """Let all cached functions forget their results."""
-        while self._filled_caches:
-            self._filled_caches.pop().cache_clear()
+    def clear_caches(self, names: Collection[str] | None = None) -> None:
+        """Let the cached functions that depend on these files forget their results; None: all of them."""
+        for _, state in self._retained_states.values() if names is None else ():
+            self._caches.add(state.caches)
+        forgotten = self.loaded.forget_cached(self._caches.clear(names))
         for _, state in self._retained_states.values():
-            for each in state.caches:
-                each.cache_clear()
-            state.take_filled()
-        forgotten = self.loaded.forget_caches()
+            state.forget_cleared()
         for name, table in self._retained.items():
             self._retained[name] = {each: None for each in table if each not in forgotten}
 
@@ -227,18 +224,34 @@ class ModuleTracker:
             since_deferral = self._before_deferral.pop(key, state)
             composed = self._composed.pop(key, [])
             filled = state.take_filled()
-            for function in filled:
-                self._filled_caches.add(function)
-                state.watch_results(function)
-            cached = _kept_by_caches(state, filled, composed, task)
+            self._caches.add(filled)
+            for function in filled if task.inputs else ():
+                note_loads_per_folder(function)
+            new_containers = [each for function in filled for each in state.watch_results(function)]
+            cached = self._kept_by_caches(state, filled, composed, task)
             changed = []
-            if state.has_changed:
+            if new_containers or state.has_changed:
                 changed = _kept_by_variables(name, state, since_deferral, composed, task)
                 state.reset()
             if cached or changed:
                 is_retaining |= self._retain(name, cached, task, is_cached=True)
                 is_retaining |= self._retain(name, changed, task, is_cached=False)
         self._retaining_count += is_retaining
+
+    def _kept_by_caches(
+        self, state: RetainedState, filled: Sequence[Any], composed: Sequence[str], task: EndedTask
+    ) -> list[Dependency]:
+        state.find_loading_methods()
+        loaders = {each: state.caches_in(stack) for each, stack in task.stacks.items()} if state.caches else {}
+        if task.loops and (state.has_missed or state.caches_in(task.loops)):
+            loaders |= {each: [*state.caches] for each in task.deferred()}
+        for function in filled:
+            for each in _named_files(task, [composed, *parts_of_cache(function)]):
+                loaders.setdefault(each, []).append(function)
+        kept = [each for each, functions in loaders.items() if functions]
+        for each in kept:
+            self._caches.add_loaders(each.name, loaders[each])
+        return kept
 
     def _retain(self, name: str, events: list[Dependency], task: EndedTask, *, is_cached: bool) -> bool:
         """Returns whether the module has got a new dependency."""
@@ -259,7 +272,7 @@ class ModuleTracker:
 
     def _add_sources(self, events: Iterable[Dependency], *, is_cached: bool) -> None:
         sources = (each for each in events if each.state != REFERENCED and not is_import(each))
-        self.loaded.add(sources, is_cached=is_cached)
+        self.loaded.add(sources, CodeVersion.active(), is_cached=is_cached)
 
     def inherited(self, events: Iterable[Dependency], code: CodeVersion) -> list[Dependency]:
         """The dependencies that follow from the modules among these events. An event with a `detail` only refers to
@@ -280,21 +293,6 @@ class ModuleTracker:
                     else:
                         found[each] = None
         return list(found)
-
-
-def _kept_by_caches(
-    state: RetainedState, filled: Sequence[Any], composed: Sequence[str], task: EndedTask
-) -> list[Dependency]:
-    kept = [
-        each
-        for each, stack in task.stacks.items()
-        if state.cached_locations and state.cached_locations & {*map(code_location, stack)}
-    ]
-    if task.loops and (state.has_missed or state.cached_locations & {*map(code_location, task.loops)}):
-        kept += task.deferred()
-    for function in filled:
-        kept += _named_files(task, [composed, *parts_of_cache(function)])
-    return kept
 
 
 def _kept_by_variables(

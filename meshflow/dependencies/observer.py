@@ -32,6 +32,7 @@ from meshflow.dependencies.compiled import CompiledPackages
 from meshflow.dependencies.deferred_paths import CallSite, PathsByFolder
 from meshflow.dependencies.environment import is_of_host, variable_dependency
 from meshflow.dependencies.literals import packages_in, paths_in, with_imported
+from meshflow.dependencies.model_readers import watch_model_readers
 from meshflow.dependencies.modules import REFERENCE, ModuleTracker
 from meshflow.dependencies.paths import CodeVersion, encode_record, simple_join, stream_dependency
 from meshflow.dependencies.recording import REFERENCED, Recording
@@ -177,6 +178,7 @@ class Observer:
         for name in ("expanduser", "abspath"):
             setattr(posixpath, name, self._wrap_path_function(getattr(posixpath, name), is_conversion=True))
         once_imported("h5py", partial(wrap, path="Group.__getitem__", after=self._on_hdf5))
+        watch_model_readers(self._on_model)
         once_imported("pydantic_settings", partial(shell_variables.watch_pydantic_settings, self.record_variable))
         posixpath.join = self._wrap_path_function(posixpath.join)
         for name in ("__str__", "__fspath__"):
@@ -224,8 +226,8 @@ class Observer:
         tracker = self._modules
         if tracker is None or not tracker.has_dependencies:
             return 0
-        if tracker.loaded.find_changes(CodeVersion.active()):
-            tracker.clear_caches()
+        if names := tracker.loaded.find_changes(CodeVersion.active()):
+            tracker.clear_caches(names)
         return tracker.loaded.change_count
 
     def clear_caches(self) -> None:
@@ -480,7 +482,7 @@ class Observer:
 
     def _ended_task(self, recording: Recording, stacks: modules.Stacks) -> modules.EndedTask:
         def loaded_states(events: Iterable[Dependency]) -> Iterable[Dependency]:
-            may_have_read = recording.has_programs or self._compiled.are_loaded()
+            may_have_read = recording.has_programs or recording.has_databases or self._compiled.are_loaded()
             return recording.loaded_states(events, CodeVersion.active()) if may_have_read else ()
 
         inputs = (each for each in recording.events if each.kind is Kind.INPUT)
@@ -961,6 +963,10 @@ class Observer:
 
         if self._recording is not None:
             self._handle(name, ())
+
+    def _on_model(self, path: str | PurePath) -> None:
+        if self._recording is not None:
+            self._handle(lambda recording, _: file_events.record_path(recording, path), ())
 
     def _after_fork(self) -> None:
         if self._recording is not None:

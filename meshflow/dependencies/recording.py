@@ -105,6 +105,7 @@ class Recording:
         """Whether its programs are known to import only the modules that they name."""
         self.named_paths: list[str] = []
         """What the latest command and its scripts name."""
+        self.has_databases = False
         self.has_forks = False
         self.has_spawned_workers = False
         self.is_traced = False

@@ -8,18 +8,21 @@ import functools
 import gc
 import inspect
 import operator
+import threading
+from collections import deque
 from collections.abc import Callable, Iterable, MutableMapping
-from itertools import islice
-from opcode import opmap
+from contextvars import ContextVar
 from types import CellType, CodeType, FunctionType, ModuleType, SimpleNamespace
 from typing import Any
+
+from meshflow.dependencies.cached_results import LazyObject, results_of, shared_containers
 
 _MAX_LENGTH = 1000
 """Of longer containers, only the length is compared."""
 _MAX_CONTAINERS = 5000
 
-_CONTAINERS = (dict, list, set)
-_STORE_ATTRIBUTE = opmap["STORE_ATTR"]
+_WARNINGS = "__warningregistry__"
+_CONTAINERS = (dict, list, set, deque)
 
 
 class RetainedState:
@@ -30,10 +33,17 @@ class RetainedState:
         self._owner, self._is_own = owner, is_own
         self._short: list[object] = []
         self._long: list[Any] = []
-        self.cached_locations: set[tuple[str, int]] = set()
-        """The places of the code of its functions that remember their results."""
         self.caches: list[Any] = []
-        """These functions."""
+        """Its functions that remember their results."""
+        self._caches_by_code: dict[tuple[str, int], set[Any]] = {}
+        """The same by the places of their code, and of the cached methods of their results."""
+        self._lazy_objects: dict[Any, dict[int, LazyObject]] = {}
+        """Their results with attributes that are filled on first use, by `id`."""
+        self._loading: dict[tuple[str, int], set[Any]] = {}
+        """As `_caches_by_code`, for the methods that have filled such attributes in the ending task."""
+        self._containers: list[object] = []
+        """Their results that others fill."""
+        self._context_variables: list[ContextVar[object]] = []
         self._content: list[object] = []
         self._lengths: list[int] = []
         self._miss_counts: dict[int, int] = {}
@@ -43,8 +53,9 @@ class RetainedState:
     def reset(self) -> None:
         """Make the current state the one with which later states are compared."""
         self._short, self._long, self.caches = [], [], []
+        self._context_variables = []
         seen: dict[int, object] = {}
-        worklist: list[Any] = [self.variables]
+        worklist: list[Any] = [self.variables, *self._containers]
         for each in worklist:
             if id(each) in seen or len(seen) > _MAX_CONTAINERS:
                 continue
@@ -52,15 +63,20 @@ class RetainedState:
             if type(each) is functools._lru_cache_wrapper:
                 self.caches.append(each)
                 if code := getattr(inspect.unwrap(each), "__code__", None):
-                    self.cached_locations.add(code_location(code))
+                    self._caches_by_code.setdefault(code_location(code), set()).add(each)
+            elif type(each) is ContextVar:
+                self._context_variables.append(each)
             elif issubclass(type(each), _CONTAINERS) and len(each) > _MAX_LENGTH:
                 self._long.append(each)
             else:
                 parts = self._children(each)
                 if issubclass(type(each), (*_CONTAINERS, CellType)):
                     self._short.append(each)
-                worklist += (part for part in parts if gc.is_tracked(part) or type(part) is dict)
-        self._content, self._lengths = gc.get_referents(*self._short), list(map(len, self._long))
+                worklist += (part for part in parts if gc.is_tracked(part) or type(part) in (dict, ContextVar))
+        self._content, self._lengths = self._present_content(), list(map(len, self._long))
+
+    def _present_content(self) -> list[object]:
+        return gc.get_referents(*self._short) + [each.get(None) for each in self._context_variables]
 
     def current(self) -> "RetainedState":
         """A separate state, which notices only the changes from now on."""
@@ -84,13 +100,38 @@ class RetainedState:
         self._miss_counts = {id(each): each.cache_info().misses for each in self.caches}
         return filled
 
-    def watch_results(self, function: Any) -> None:
-        """The objects that a cached function has returned may load more later, which it then keeps too."""
-        for kind in {type(each) for each in _results_of(function) if self._is_own(type(each).__module__)}:
-            members = (
-                member for base in kind.__mro__ if self._is_own(base.__module__) for member in vars(base).values()
-            )
-            self.cached_locations.update(map(code_location, filter(None, map(_lazy_code, members))))
+    def forget_cleared(self) -> None:
+        """The next execution of a cleared function counts, whatever its number."""
+        for each in self.caches:
+            if not each.cache_info().misses:
+                self._miss_counts.pop(id(each), None)
+                self._lazy_objects.pop(each, None)
+
+    def find_loading_methods(self) -> None:
+        """A task ends. A method that has filled nothing may have read its input, which nothing keeps."""
+        self._loading = {}
+        for function, objects in self._lazy_objects.items():
+            for code in [code for each in objects.values() for code in each.take_loaders()]:
+                self._loading.setdefault(code_location(code), set()).add(function)
+
+    def caches_in(self, stack: Iterable[CodeType]) -> list[Any]:
+        """The cached functions that keep what is read with this stack."""
+        tables = (self._caches_by_code, self._loading)
+        return [each for place in map(code_location, stack) for table in tables for each in table.get(place, ())]
+
+    def watch_results(self, function: Any) -> list[object]:
+        """The objects that a cached function has returned may load more later. Returns those that are containers for
+        other code, and so count as variables."""
+        results = results_of(function)
+        known = self._lazy_objects.get(function, {})
+        own = (each for each in results if self._is_own(type(each).__module__))
+        objects = {id(each): known.get(id(each)) or LazyObject(each, self._is_own) for each in own}
+        self._lazy_objects[function] = {key: each for key, each in objects.items() if each.is_lazy}
+        for code in {code for each in objects.values() for code in each.cached_code}:
+            self._caches_by_code.setdefault(code_location(code), set()).add(function)
+        containers = shared_containers(function, results)
+        self._containers += containers
+        return containers
 
     @property
     def variables(self) -> object:
@@ -101,44 +142,39 @@ class RetainedState:
         kind = type(value)  # `isinstance` would wake a lazy object.
         if issubclass(kind, dict):
             return [each for name, each in dict.items(value) if not (type(name) is str and name.startswith("__"))]
-        if issubclass(kind, list | set | tuple | CellType | classmethod | staticmethod):
+        if issubclass(kind, list | set | deque | tuple | CellType | classmethod | staticmethod):
             return gc.get_referents(value)
         if kind is FunctionType:
             own = (vars(value), value.__defaults__, value.__kwdefaults__, value.__closure__)
             return own if self._is_own(value.__module__) else ()
         if issubclass(kind, type):
             return gc.get_referents(vars(value)) if self._is_own(value.__module__) else ()
-        is_own = issubclass(kind, MutableMapping | SimpleNamespace) or self._is_own(kind.__module__)
+        if kind.__module__ == "queue":  # Its counters change although it keeps the same objects.
+            return (getattr(value, "queue", None),)
+        is_own = issubclass(kind, MutableMapping | SimpleNamespace | threading.local) or self._is_own(kind.__module__)
         return (getattr(value, "__dict__", None),) if is_own else ()
 
     @property
     def has_changed(self) -> bool:
         """Whether a variable or a container has changed."""
-        content = gc.get_referents(*self._short)
-        is_same = len(content) == len(self._content) and all(map(operator.is_, content, self._content))
-        return not is_same or list(map(len, self._long)) != self._lengths
+        if list(map(len, self._long)) != self._lengths:
+            return True
+        content = self._present_content()
+        if _are_identical(content, self._content):
+            return False
+        # A warning, even an ignored one such as that of an unclosed file, adds this table to a module.
+        registries = {id(each[_WARNINGS]) for each in self._short if type(each) is dict and _WARNINGS in each}
+        now, before = ([each for each in values if id(each) not in registries] for values in (content, self._content))
+        return not _are_identical(now, before)
+
+
+def _are_identical(first: list[object], second: list[object]) -> bool:
+    return len(first) == len(second) and all(map(operator.is_, first, second))
 
 
 def parts_of_cache(function: Any) -> list[object]:
     """A cached function, and what leads to its remembered arguments and results."""
     return [function, *gc.get_referents(function)]
-
-
-def _results_of(function: Any) -> list[object]:
-    """With the elements of tuples, and some other parts of the cache."""
-    parts = gc.get_referents(function)[:_MAX_LENGTH]
-    parts += [value for each in parts if type(each) is dict for value in islice(each.values(), _MAX_LENGTH)]
-    return parts + [value for each in parts if type(each) is tuple for value in each[:_MAX_LENGTH]]
-
-
-def _lazy_code(member: Any) -> CodeType | None:
-    """That of a member of a class, if it may fill an attribute of an existing object on first use."""
-    if type(member) is functools.cached_property:
-        return getattr(member.func, "__code__", None)
-    function = member.fget if type(member) is property else member
-    if type(function) is not FunctionType or function.__name__ in ("__init__", "__post_init__"):
-        return None
-    return function.__code__ if _STORE_ATTRIBUTE in function.__code__.co_code[::2] else None
 
 
 def code_location(code: CodeType) -> tuple[str, int]:

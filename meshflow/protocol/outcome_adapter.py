@@ -113,6 +113,7 @@ _NOTE_STARTS = {
     Topic.RELOADED: "note: each task has filled its own copy of ",
     Topic.REPLACED_PROCESS: "note: processes were replaced after tasks, and have lost the results of ",
     Topic.LOADED_AGAIN: "note: cached functions have loaded changed files again: ",
+    Topic.LOADED_PER_FOLDER: "note: cached functions have loaded again in each working folder: ",
     Topic.OLD_VALUES: "note: variables may have kept old values from changed files: ",
 }
 _ANY_NOTE_START = tuple(_NOTE_STARTS.values())

@@ -191,6 +191,7 @@ class Topic(Enum):
     RELOADED = "reloaded"
     REPLACED_PROCESS = "replaced_process"
     LOADED_AGAIN = "loaded_again"
+    LOADED_PER_FOLDER = "loaded_per_folder"
     OLD_VALUES = "old_values"
     PACKAGES = "packages"
     """From an owner: the packages of a node differ from the submitter's."""

@@ -2,8 +2,10 @@
 
 import json
 import os
+import sqlite3
 import subprocess
 import sys
+from contextlib import closing
 from itertools import product
 from pathlib import Path
 from textwrap import dedent
@@ -661,3 +663,143 @@ def test_the_only_input_may_be_a_relative_path_in_the_list(calm: RealMesh, tmp_p
     for name in "abc":
         (tmp_path / f"{name}.txt").write_text(name.upper())
     assert output_of(calm, tmp_path, program)[0] == ["A", "B", "C"]
+
+
+READ = "import contextvars, functools, glob, os, queue, sqlite3, threading\n" + TEXT_READER
+KEEPERS = {
+    "thread": """
+        LOCAL = threading.local()
+        def gain():
+            if not hasattr(LOCAL, "model"):
+                LOCAL.model = read(PATH)
+            return LOCAL.model
+    """,
+    "context": """
+        MODEL = contextvars.ContextVar("model", default=None)
+        def gain():
+            if MODEL.get() is None:
+                MODEL.set(read(PATH))
+            return MODEL.get()
+    """,
+    "queue": """
+        @functools.cache
+        def pool():
+            return queue.Queue()
+        def gain():
+            model = read(PATH) if pool().empty() else pool().get()
+            pool().put(model)
+            return model
+    """,
+    "registry": """
+        @functools.cache
+        def models():
+            return {}
+        def gain():
+            return models().get("m") or models().setdefault("m", read(PATH))
+    """,
+    "lazy attribute": """
+        class Predictor:
+            model = None
+            def gain(self):
+                if self.model is None:
+                    self.model = read(PATH)
+                return self.model
+        shared = functools.cache(lambda: Predictor())
+        def gain():
+            return shared().gain()
+    """,
+    "database": """
+        @functools.cache
+        def gain():
+            connection = sqlite3.connect("weights.db")
+            (value,) = connection.execute("pragma user_version").fetchone()
+            connection.close()
+            return value
+    """,
+}
+
+CACHED_ROWS = """
+    import json, meshflow, model
+    @meshflow.workflow(cache=True)
+    def predict():
+        return meshflow.task(lambda row: model.gain() * row).map([1, 10, 100, 1000])
+    if __name__ == "__main__":
+        print(json.dumps(meshflow.Client().submit(predict).result()))
+"""
+
+
+@pytest.mark.parametrize("keeper", KEEPERS)
+def test_all_cached_rows_depend_on_a_model_wherever_it_is_kept(calm: RealMesh, tmp_path: Path, keeper) -> None:
+    for gain in (2, 3):
+        (tmp_path / "weights.txt").write_text(str(gain))
+        with closing(sqlite3.connect(tmp_path / "weights.db")) as database:
+            database.execute(f"pragma user_version = {gain}")
+        results, _ = output_of(calm, tmp_path, CACHED_ROWS, model=READ + dedent(KEEPERS[keeper]))
+        assert results == [gain, 10 * gain, 100 * gain, 1000 * gain]
+
+
+def test_a_predictor_with_a_counter_does_not_keep_its_inputs(calm: RealMesh, tmp_path: Path) -> None:
+    model = """
+        class Predictor:
+            count = 0
+            def score(self, path):
+                self.count += 1
+                return int(open(path).read()), os.urandom(8).hex()
+        shared = functools.cache(lambda: Predictor())
+    """
+    program = CACHED_ROWS.replace("model.gain() * row", "model.shared().score(f'{row}.txt')")
+    for row in (1, 10, 100, 1000):
+        (tmp_path / f"{row}.txt").write_text("1")
+    first, _ = output_of(calm, tmp_path, program, model=READ + dedent(model))
+    (tmp_path / "1.txt").write_text("2")
+    second, _ = output_of(calm, tmp_path, program)
+    assert second[0][0] == 2
+    assert second[1:] == first[1:]
+
+
+def test_calls_get_the_latest_checkpoint(calm: RealMesh, tmp_path: Path) -> None:
+    model = """
+        @functools.cache
+        def latest():
+            return max(glob.glob("checkpoints/*.txt"))
+        @functools.cache
+        def gain():
+            return int(open(latest()).read())
+    """
+    program = """
+        import json, pathlib, meshflow, model
+        def predict(_):
+            return model.latest() and model.gain()
+        with meshflow.Client() as client:
+            found = []
+            for gain in (1, 2, 3):
+                client.submit(pathlib.Path(f"checkpoints/{gain}.txt").resolve().write_text, str(gain)).result()
+                found += client.gather(client.map(predict, range(4)))
+            print(json.dumps(found))
+    """
+    (tmp_path / "checkpoints").mkdir()
+    results, messages = output_of(calm, tmp_path, program, model=READ + dedent(model))
+    assert results == [1] * 4 + [2] * 4 + [3] * 4
+    assert "old values" not in messages
+
+
+@pytest.mark.parametrize(("path", "has_note"), [("os.path.abspath('weights.txt')", True), ("'weights.txt'", False)])
+def test_a_load_for_each_working_folder_is_named(calm: RealMesh, tmp_path: Path, path, has_note) -> None:
+    program = f"""
+        import functools, json, os, pathlib, meshflow
+        @functools.cache
+        def model(path):
+            return int(pathlib.Path(path).read_text())
+        @meshflow.task(inputs=["weights.txt"], batch_size=1)
+        def predict(rows):
+            return [model({path}) * row for row in rows]
+        @meshflow.workflow
+        def main():
+            return predict.map(range(12))
+        if __name__ == "__main__":
+            print(json.dumps(meshflow.Client().submit(main).result()))
+    """
+    (tmp_path / "weights.txt").write_text("1")
+    results, messages = output_of(calm, tmp_path, program)
+    assert results == [*range(12)]
+    assert ("loaded again in each working folder: model()" in messages) == has_note

@@ -227,6 +227,10 @@ WORDINGS = {
         "cached functions have loaded changed files again: ",
         "to keep the first value, pass it as an argument",
     ),
+    Topic.LOADED_PER_FOLDER: Wording(
+        "cached functions have loaded again in each working folder: ",
+        "to load only once, give them relative paths, because absolute ones differ between steps",
+    ),
     Topic.OLD_VALUES: Wording(
         "variables may have kept old values from changed files: ",
         "new processes get the new ones; to get them everywhere, load in a function with @functools.cache",
