@@ -204,6 +204,8 @@ class Backpressure:
     def _has_serial_consumers(self, loop: int, later: Container[int]) -> bool:
         """Whether most of its tasks have their own consumers that wait for the first one, as in a running total."""
         tasks = self._stages.tasks(loop)
+        if tasks and tasks[-1] in later:  # All of them come after a barrier.
+            return False
         consumers = {child: None for task in tasks for child in self._fold.children(task) if child in later}
         return 2 * len(consumers) > len(tasks)
 
