@@ -26,6 +26,7 @@ class LoadedFiles:
         self._of_variables: dict[Dependency, None] = {}
         self._inputs: dict[tuple[str, str], str] = {}
         """The inputs of steps: `{(volume, key): checksum}`."""
+        self._inputs_of_variables: set[str] = set()
         self._unchanged: dict[Dependency, object] = {}
         """The files that have not changed so far, each with its identity at the last look."""
         self._changed: dict[Dependency, None] = {}
@@ -50,9 +51,11 @@ class LoadedFiles:
         """A cached function has written these files. They clear no cache, because loaders would take turns at that."""
         self._written.update(names)
 
-    def add_input(self, file: Dependency) -> None:
+    def add_input(self, file: Dependency, *, is_cached: bool) -> None:
         """A value was loaded from this input of a step."""
         self._inputs.setdefault((file.detail, file.name), file.state)
+        if not is_cached:
+            self._inputs_of_variables.add(file.name)
 
     def are_outdated(self, code: CodeVersion, *, only_cached: bool) -> bool:
         """Whether anything has changed from which a value was loaded; `only_cached`: by a cached function."""
@@ -60,10 +63,19 @@ class LoadedFiles:
         files = [each for each in sources if each.kind in ON_DISK]
         return bool(first_change(files, own_view(code)) or Versions().differences(sources))
 
-    def has_outdated_inputs(self, events: Iterable[Dependency]) -> bool:
-        """Whether a value was loaded from one of the inputs of this step, with another content."""
+    def outdated_inputs(self, events: Iterable[Dependency]) -> list[Dependency]:
+        """The inputs of this step from which a value was loaded when they had another content."""
         inputs = (each for each in events if each.kind is Kind.INPUT)
-        return any(self._inputs.get((each.detail, each.name), each.state) != each.state for each in inputs)
+        return [each for each in inputs if self._inputs.get((each.detail, each.name), each.state) != each.state]
+
+    def renew_inputs(self, inputs: Sequence[Dependency]) -> bool:
+        """Cached functions are about to load these again. False: that is not enough, because variables have some."""
+        if not self._inputs_of_variables.isdisjoint(each.name for each in inputs):
+            return False
+        for each in inputs:
+            self._inputs.pop((each.detail, each.name), None)
+            task_notes.add(Note(Topic.LOADED_AGAIN, each.name))
+        return True
 
     def find_changes(self, code: CodeVersion) -> list[str]:
         """Look for changes. Returns the names of those after which cached functions must load again."""

@@ -257,7 +257,7 @@ class ModuleTracker:
         """Returns whether the module has got a new dependency."""
         for each in events:
             if each.kind is Kind.INPUT:
-                self.loaded.add_input(each)
+                self.loaded.add_input(each, is_cached=is_cached)
         earlier = {*task.earlier_inputs}
         events = [each for each in events if each not in earlier]
         table = self._retained.setdefault(name, {})

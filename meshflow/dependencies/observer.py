@@ -100,6 +100,8 @@ class Observer:
     def __init__(self) -> None:
         self.is_full = False
         """Whether the next task should get a new process."""
+        self.continues_map = False
+        """Whether the running task is an instance of the same map as the one before it."""
         self._recording: Recording | None = None
         self._next_recording = Recording()
         self._muted: Recording | None = None
@@ -236,9 +238,12 @@ class Observer:
 
     def check_inputs(self) -> None:
         """A step has got its inputs. In a task process, raises OutdatedProcess if a value was loaded from old ones."""
+        tracker = self._tracker()
         inputs = chain(self._events, self._current.earlier_inputs)
-        if importer.provider is not None and self._tracker().loaded.has_outdated_inputs(inputs):
-            raise modules.OutdatedProcess
+        if importer.provider is not None and (outdated := tracker.loaded.outdated_inputs(inputs)):
+            if not (self.continues_map and tracker.loaded.renew_inputs(outdated)):  # A new process could give no note.
+                raise modules.OutdatedProcess
+            tracker.clear_caches([each.name for each in outdated])
         if self._recording is not None and self._tracker().may_retain:  # A read of an input is no event.
             self._handle(lambda *_: self._watch_modules(), ())
 

@@ -803,3 +803,43 @@ def test_a_load_for_each_working_folder_is_named(calm: RealMesh, tmp_path: Path,
     results, messages = output_of(calm, tmp_path, program)
     assert results == [*range(12)]
     assert ("loaded again in each working folder: model()" in messages) == has_note
+
+
+def test_calls_warn_once_if_a_loader_misses_a_variable_of_the_shell(calm: RealMesh, tmp_path: Path) -> None:
+    program = """
+        import functools, os, meshflow, settings
+        @functools.cache
+        def model():
+            return os.environ.get("CHECKPOINT", "base"), settings.SIZE
+        with meshflow.Client() as client:
+            client.gather(client.map(lambda _: model(), range(4)))
+    """
+    (tmp_path / "program.py").write_text(dedent(program))
+    command = [sys.executable, "program.py"]
+    (tmp_path / "settings.py").write_text("import os\nSIZE = os.environ.get('MODEL_SIZE')")
+    variables = calm.environment | {"CHECKPOINT": "tuned", "MODEL_SIZE": "large"}
+    ended = subprocess.run(command, cwd=tmp_path, env=variables, capture_output=True, text=True, timeout=PATIENCE_S)
+    assert ended.stderr.count("CHECKPOINT") == 1
+    assert "MODEL_SIZE" not in ended.stderr
+
+
+def test_declared_weights_that_change_during_a_map_are_named(calm: RealMesh, tmp_path: Path) -> None:
+    program = f"""
+        import json, os, time, meshflow, model
+        @meshflow.task(inputs=["weights.txt"], concurrency=1)
+        def predict(row):
+            gain = model.gain()
+            if row == 5:  # As a training job would.
+                os.replace(*map(bytes.fromhex, {[bytes(tmp_path / name).hex() for name in ("new.txt", "weights.txt")]}))
+            return gain
+        @meshflow.workflow
+        def main():
+            return predict.map(range(12))
+        if __name__ == "__main__":
+            print(json.dumps(meshflow.Client().submit(main).result()))
+    """
+    (tmp_path / "weights.txt").write_text("1")
+    (tmp_path / "new.txt").write_text("2")
+    results, messages = output_of(calm, tmp_path, program, model=TEXT_READER + HOLDERS["cached"])
+    assert (results[0], results[-1]) == (1, 2)
+    assert "loaded changed files again: weights.txt" in messages

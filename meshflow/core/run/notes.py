@@ -256,7 +256,7 @@ CALL_WORDINGS = {
 CALL_FOLDER = Wording("calls have used relative paths in ", f"to use your folder, {_MOVE_CALLS}")
 """Calls have no run. Their processes print the sentence, and the client leaves out the repetitions."""
 
-PRINTED_TOPICS = (Topic.LOADED_AGAIN, Topic.OLD_VALUES)
+PRINTED_TOPICS = (Topic.LOADED_AGAIN, Topic.OLD_VALUES, Topic.SHELL_VARIABLE)
 """The same holds for these."""
 
 _PRINTED_STARTS = tuple(f"note: {each.start}" for each in (CALL_FOLDER, *map(WORDINGS.__getitem__, PRINTED_TOPICS)))

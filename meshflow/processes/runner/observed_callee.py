@@ -26,6 +26,7 @@ class ObservedCallee(Callee):
     def __init__(self, code: bytes, folder: bytes = b"", data: Data | None = None) -> None:
         with observer.for_later_calls():
             super().__init__(code, folder, data)
+        task_notes.pending.clear()  # Modules get the values that their imports have read in the program.
         self._change_count: int | None = None
         """That of the loaded files when its calls were last observed."""
         self._compare_at = 0.0

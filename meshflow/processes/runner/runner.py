@@ -435,7 +435,8 @@ class TaskRunner:
     def _compare_loaded_files(self, job: SingleJob) -> None:
         """All instances of a map keep one model. The maps of calls share their names, so these are not told apart."""
         mapped = (job.attempt.run, job.mapped) if isinstance(job, InstanceJob) and job.called is None else None
-        if mapped is None or mapped != self._mapped:
+        observer.continues_map = mapped is not None and mapped == self._mapped
+        if not observer.continues_map:
             observer.compare_loaded_files()
         self._mapped = mapped
 
