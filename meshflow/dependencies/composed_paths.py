@@ -67,12 +67,18 @@ class _Folders:
         cut = beginning.rfind("/") + 1
         folder, start = beginning[:cut], beginning[cut:]
         if folder not in self._names:
-            path = absolute_path(folder or ".")
-            status = states.status_of(path)
-            self._names[folder] = [] if status is None else _sorted_names(path, file_times.identity(path, status))
+            self._names[folder] = self._list(folder)
         names = self._names[folder]
         place = bisect_left(names, start)
         return place < len(names) and names[place].startswith(start)
+
+    def _list(self, folder: str) -> list[str]:
+        """In a stand-in, the look for a missing relative path would count as a use of the project."""
+        if folder and not folder.startswith("/") and not self.have_path_with(folder[:-1]):
+            return []
+        path = absolute_path(folder or ".")
+        status = states.status_of(path)
+        return [] if status is None else _sorted_names(path, file_times.identity(path, status))
 
 
 @lru_cache(maxsize=16)
