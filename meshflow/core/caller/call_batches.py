@@ -183,7 +183,7 @@ class Call(Struct, frozen=False, eq=False):
     is_wanted: bool = False
     """Whether the program has asked for its result. Any thread may set this."""
     is_awaited: bool = False
-    """Whether a thread has begun to wait for it, and so may not go on with what later calls need."""
+    """Whether a thread has waited for its result. Its function is then not paused while this call is the next."""
     failure_count: int = 0
     """The retries that it has used."""
     history: "History" = ()
