@@ -2,6 +2,7 @@
 
 import re
 import sys
+from collections.abc import Iterable
 from contextlib import suppress
 from functools import lru_cache
 from itertools import islice
@@ -31,6 +32,8 @@ _OBSERVED = frozenset(
     )
 )
 """Further packages that open no files, or whose usual readers pass each path through functions that are observed."""
+_PARSERS = frozenset(("dotenv", "hydra", "omegaconf", "pydantic", "pydantic_settings", "ruamel", "toml", "tomli"))
+"""Those of settings, which only return the paths in them."""
 _EXTENSION = re.compile(
     rb"(?:-packages/(\w+)\S*|/(?!lib-dynload/|\w+-packages/)[^/\s]+/\w+)\.(?:cpython-[\w-]+|abi3)\.so$", re.M
 )
@@ -61,6 +64,11 @@ class CompiledPackages:
     def readers(self) -> frozenset[str]:
         """The loaded packages that may open files whose paths the observer never sees."""
         return _loaded_packages(len(sys.modules)) - _HARMLESS - _OBSERVED if self.are_loaded() else frozenset()
+
+
+def may_read_unobserved(packages: Iterable[str]) -> bool:
+    """Whether one of these installed packages may be a compiled reader, or may pass a path to one."""
+    return bool({*packages} - _HARMLESS - _OBSERVED - _PARSERS)
 
 
 @lru_cache(maxsize=1)

@@ -10,6 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from types import BuiltinFunctionType, ModuleType
 from typing import Any
 
+from meshflow.dependencies import setting_values
 from meshflow.dependencies.composed_paths import composed_files
 from meshflow.dependencies.literals import paths_in
 from meshflow.dependencies.named_files import is_file
@@ -18,8 +19,8 @@ from meshflow.interpreter import user_code
 from meshflow.interpreter.loaded_modules import file_of, variable
 
 
-def files_of_import(module: ModuleType, built_paths: Sequence[str]) -> list[str]:
-    """Their absolute paths. `built_paths` are those that the import has joined."""
+def files_of_import(module: ModuleType, built_paths: Sequence[str], read_paths: Sequence[str]) -> list[str]:
+    """Their absolute paths. The import has joined the `built_paths`; the task has read the `read_paths`."""
     file = file_of(module)
     variables = vars(module)
     statements = user_code.outline_of(file).body() if file.endswith(".py") else []
@@ -27,9 +28,15 @@ def files_of_import(module: ModuleType, built_paths: Sequence[str]) -> list[str]
     if not calls:
         return []
     used = [value for call in calls for value in _values_in(call, variables)]
-    named = map(absolute_path, [*paths_in(used, has_code=True), *composed_files(used)])
+    configured = [path for call in calls for path in _files_in_settings([*_values_in(call, variables)], read_paths)]
+    named = map(absolute_path, [*paths_in(used, has_code=True), *composed_files(used), *configured])
     kept = {*map(absolute_path, paths_in(value for name, value in variables.items() if not name.startswith("__")))}
     return [*filter(is_file, dict.fromkeys([*named, *(path for path in built_paths if path not in kept)]))]
+
+
+def _files_in_settings(values: Sequence[object], read_paths: Sequence[str]) -> list[str]:
+    settings = [*setting_values.named_by(values, read_paths), *filter(setting_values.has_keys, read_paths)]
+    return setting_values.used_files(values, setting_values.texts_of(settings))
 
 
 def _executed_calls(node: ast.AST) -> Iterator[ast.Call]:

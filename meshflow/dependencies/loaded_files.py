@@ -57,9 +57,14 @@ class LoadedFiles:
         if not is_cached:
             self._inputs_of_variables.add(file.name)
 
+    @property
+    def sources(self) -> list[Dependency]:
+        """All from which a value was loaded."""
+        return [*self._of_caches, *self._of_variables]
+
     def are_outdated(self, code: CodeVersion, *, only_cached: bool) -> bool:
         """Whether anything has changed from which a value was loaded; `only_cached`: by a cached function."""
-        sources = [*self._of_caches] if only_cached else [*self._of_caches, *self._of_variables]
+        sources = [*self._of_caches] if only_cached else self.sources
         files = [each for each in sources if each.kind in ON_DISK]
         return bool(first_change(files, own_view(code)) or Versions().differences(sources))
 

@@ -10,7 +10,7 @@ one of new weights. A process whose values are outdated is replaced before the n
 
 import os
 import sys
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from importlib.machinery import EXTENSION_SUFFIXES
 from types import CodeType
 from typing import Any, NamedTuple
@@ -85,7 +85,7 @@ class ModuleTracker:
         self._unobserved_caches: dict[int, Any] = {}
         self._caches = FilledCaches()
         self._composed: dict[object, list[str]] = {}
-        """The results of `composed_files` for the running task."""
+        """The texts that may name files of the running task, although they are not in the code of its loaders."""
         self._retaining_count = 0
         self.active = importer.active
         """The code that these modules come from."""
@@ -206,16 +206,38 @@ class ModuleTracker:
         keep any of these paths."""
         self._before_deferral = {key: state.current() for key, (_, state) in self._retained_states.items()}
 
-    def composed_files(self, *, only_absolute: bool) -> list[str]:
+    def composed_files(self, stacks: Stacks, *, only_absolute: bool) -> list[str]:
         """The files from which compiled code may have loaded the values that the ending task has left behind."""
-        for key, (_, state) in self._retained_states.items():
-            values = [part for function in state.filled() for part in parts_of_cache(function)]
-            values += [state.variables] if state.has_changed else []
-            if values:
-                from meshflow.dependencies.composed_paths import composed_files  # Few tasks need it.
+        files = []
+        for key, values in self._loaders():
+            from meshflow.dependencies import setting_values  # Few tasks need them.
+            from meshflow.dependencies.composed_paths import composed_files
 
-                self._composed[key] = composed_files(values, only_absolute=only_absolute)
-        return [path for paths in self._composed.values() for path in paths]
+            name, state = self._retained_states[key]
+            file = file_of(sys.modules.get(name))
+            read = [each for each, stack in stacks.items() if state.caches_in(stack) or _runs_file(stack, file)]
+            settings = [*_paths_of(read), *setting_values.named_by(values, _paths_of([*stacks, *self.loaded.sources]))]
+            found = composed_files(values, only_absolute=only_absolute)
+            found += setting_values.used_files(values, setting_values.texts_of(settings), only_absolute=only_absolute)
+            self._composed.setdefault(key, []).extend(found)
+            files += found
+        return files
+
+    def read_step_settings(self, inputs: Iterable[str]) -> None:
+        """The function of a step has ended, and these files still exist. Some may name those that it has loaded."""
+        for key, values in self._loaders():
+            from meshflow.dependencies import setting_values  # Few tasks need it.
+
+            settings = setting_values.texts_of(setting_values.named_by(values, inputs))
+            self._composed.setdefault(key, []).extend(setting_values.used_values(values, settings))
+
+    def _loaders(self) -> Iterator[tuple[object, list[object]]]:
+        """The cached functions and variables that the running task has filled, each with the key of its state."""
+        for key, (_, state) in self._retained_states.items():
+            for function in state.filled():
+                yield key, parts_of_cache(function)
+            if state.has_changed:
+                yield key, [state.variables]
 
     def record_retained(self, task: EndedTask) -> None:
         """Modules that may have kept something from a task get its dependencies."""
@@ -300,13 +322,23 @@ def _kept_by_variables(
 ) -> list[Dependency]:
     """What the module's own code has used or names; if nothing, all that the task has used."""
     file = file_of(sys.modules.get(name))
-    in_module = [each for each, stack in task.stacks.items() if any(code.co_filename == file for code in stack)]
+    in_module = [each for each, stack in task.stacks.items() if _runs_file(stack, file)]
     named = _named_files(task, [composed, state.variables])
     kept = [*in_module, *named] if named else [*(in_module or task.stacks), *task.inputs]
-    has_loop = any(code.co_filename == file for code in task.loops)
+    has_loop = _runs_file(task.loops, file)
     if task.loops and (has_loop or not in_module or since_deferral.has_changed):
         kept += task.deferred()
     return kept
+
+
+def _runs_file(stack: Iterable[CodeType], file: str) -> bool:
+    return any(code.co_filename == file for code in stack)
+
+
+def _paths_of(events: Iterable[Dependency]) -> list[str]:
+    """Those of the files that Python has read."""
+    names = (each.name for each in events if each.kind is Kind.READ and each.state != REFERENCED)
+    return [*map(CodeVersion.active().path_of, dict.fromkeys(names))]
 
 
 def _named_files(task: EndedTask, values: Sequence[object]) -> list[Dependency]:

@@ -421,6 +421,8 @@ class Observer:
         """The function of a step has returned or raised, and no output is published yet."""
         if self._recording is not None and self._compiled.are_loaded():
             self._handle(self._record_step_call, (function, arguments))
+        if self._recording is not None and self._is_watching:
+            self._handle(lambda recording, _: self._tracker().read_step_settings(recording.step_paths.given), ())
 
     def _record_step_call(self, recording: Recording, _: object, function: object, arguments: Sequence[object]) -> None:
         if reading := self._reading_code([function]):
@@ -528,8 +530,9 @@ class Observer:
         file_events.record_deferred(recording, paths, may_be_opened=may_be_opened)
 
     def _record_composed_files(self, recording: Recording, _: object) -> None:
-        for path in self._tracker().composed_files(only_absolute=self._is_staged) if self._compiled.readers() else ():
-            file_events.record_path(recording, path)
+        if self._compiled.readers():
+            for path in self._tracker().composed_files(self._stacks, only_absolute=self._is_staged):
+                file_events.record_path(recording, path)
 
     def _record_path_constants(self, recording: Recording, _: object) -> None:
         if self._code is not _NO_CODE and self._code.module_count != len(sys.modules):
@@ -538,11 +541,21 @@ class Observer:
         for path in (*self._code.paths, *paths_in(self._values)):
             if (path[:1] == "/" or not self._is_staged) and states.kind_of(states.status_of(path)) == dependencies.FILE:
                 file_events.record_path(recording, path)
+        if self._compiled.readers():
+            self._record_files_in_settings(recording)
         if "duckdb" in sys.modules and not self._is_staged:
             from meshflow.dependencies import queries  # Few tasks need it.
 
             for pattern in (*queries.patterns_in(self._functions, has_code=True), *queries.patterns_in(self._values)):
                 queries.record_matches(recording, pattern)
+
+    def _record_files_in_settings(self, recording: Recording) -> None:
+        from meshflow.dependencies import setting_values  # Few tasks need it.
+
+        if settings := setting_values.texts_of(filter(setting_values.has_keys, recording.known_files)):
+            code = [*with_imported(self._functions), *self._values]
+            for path in setting_values.used_files(code, settings, only_absolute=self._is_staged):
+                file_events.record_path(recording, path)
 
     def _paths_of_code(self) -> list[str]:
         functions = with_imported(self._functions)
@@ -900,7 +913,7 @@ class Observer:
         for module in map(sys.modules.get, filterfalse(self._tracker().is_known, names)):
             if type(module) is ModuleType:
                 named = Recording()  # The other one has no new event for a path that was joined.
-                for path in files_of_import(module, built):
+                for path in files_of_import(module, built, recording.known_files):
                     file_events.record_path(recording, path)
                     file_events.record_path(named, path)
                 recording.events += [*recording.loaded_states(named.events, code)]
