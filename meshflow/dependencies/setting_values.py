@@ -13,13 +13,13 @@ from contextlib import suppress
 from functools import lru_cache
 from itertools import islice
 
-import yaml
-
+from meshflow.config.document import parse_yaml
 from meshflow.dependencies.compiled import may_read_unobserved
 from meshflow.dependencies.composed_paths import composed_files
 from meshflow.dependencies.literals import identifiers_in, packages_in, texts_in
 from meshflow.dependencies.named_files import CONFIGURATIONS, WORD, is_file, read_text
 from meshflow.dependencies.path_words import MAX_SETTINGS, is_small
+from meshflow.errors import UsageError
 from meshflow.system import lookup_watch
 
 _MAX_VALUES = 500
@@ -83,14 +83,14 @@ def _selected(tree: object, keys: Container[str], depth: int = 10) -> Iterator[s
 @lru_cache(maxsize=MAX_SETTINGS)
 def _parsed(suffix: str, text: str) -> object:
     text = text.removeprefix("\ufeff")
-    with suppress(ValueError, RecursionError, yaml.YAMLError):
+    with suppress(ValueError, RecursionError, UsageError):
         match suffix:
             case ".json":
                 return json.loads(text)
             case ".toml":
                 return tomllib.loads(text)
             case ".yaml" | ".yml":
-                return yaml.load(text, yaml.BaseLoader)
+                return parse_yaml(text, "it", "texts")
     table: dict[str, list[str]] = {}
     for line in text.splitlines():
         found = _SETTING.fullmatch(line)
