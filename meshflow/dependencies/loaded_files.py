@@ -73,14 +73,18 @@ class LoadedFiles:
         inputs = (each for each in events if each.kind is Kind.INPUT)
         return [each for each in inputs if self._inputs.get((each.detail, each.name), each.state) != each.state]
 
-    def renew_inputs(self, inputs: Sequence[Dependency]) -> bool:
-        """Cached functions are about to load these again. False: that is not enough, because variables have some."""
-        if not self._inputs_of_variables.isdisjoint(each.name for each in inputs):
-            return False
+    def renew_inputs(self, inputs: Sequence[Dependency]) -> list[Dependency]:
+        """These have changed during a map, and cached functions are about to load them again. Variables keep their
+        values, so this returns the dependencies that keep the result from being reused."""
+        unknown = []
         for each in inputs:
-            self._inputs.pop((each.detail, each.name), None)
-            task_notes.add(Note(Topic.LOADED_AGAIN, each.name))
-        return True
+            if each.name in self._inputs_of_variables:
+                task_notes.add(Note(Topic.OLD_VALUES, each.name))
+                unknown.append(Dependency(Kind.UNKNOWN, f"a variable may have kept an old value from {each.name}"))
+            else:
+                self._inputs.pop((each.detail, each.name), None)
+                task_notes.add(Note(Topic.LOADED_AGAIN, each.name))
+        return unknown
 
     def find_changes(self, code: CodeVersion) -> list[str]:
         """Look for changes. Returns the names of those after which cached functions must load again."""

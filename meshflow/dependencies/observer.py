@@ -241,8 +241,9 @@ class Observer:
         tracker = self._tracker()
         inputs = chain(self._events, self._current.earlier_inputs)
         if importer.provider is not None and (outdated := tracker.loaded.outdated_inputs(inputs)):
-            if not (self.continues_map and tracker.loaded.renew_inputs(outdated)):  # A new process could give no note.
+            if not self.continues_map:  # A new process could give no note.
                 raise modules.OutdatedProcess
+            self.add(*tracker.loaded.renew_inputs(outdated))
             tracker.clear_caches([each.name for each in outdated])
         if self._recording is not None and self._tracker().may_retain:  # A read of an input is no event.
             self._handle(lambda *_: self._watch_modules(), ())

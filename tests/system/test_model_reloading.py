@@ -506,6 +506,16 @@ KEEPERS = {
         def gain():
             return shared().gain()
     """,
+    "cache in an attribute": """
+        class Predictor:
+            def __init__(self):
+                self.load = functools.lru_cache(self._load)
+            def _load(self, path):
+                return read(path)
+        shared = functools.cache(lambda: Predictor())
+        def gain():
+            return shared().load(PATH)
+    """,
     "database": """
         @functools.cache
         def gain():
@@ -621,16 +631,19 @@ def test_calls_warn_once_if_a_loader_misses_a_variable_of_the_shell(calm: RealMe
     assert "MODEL_SIZE" not in ended.stderr
 
 
-def test_declared_weights_that_change_during_a_map_are_named(calm: RealMesh, tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("holder", "note"), [("cached", "loaded changed files again"), ("lazy-global", "changed files")]
+)
+def test_declared_weights_that_change_during_a_map_are_named(calm: RealMesh, tmp_path: Path, holder, note) -> None:
     program = f"""
         import json, os, time, meshflow, model
         @meshflow.task(inputs=["weights.txt"], concurrency=1)
         def predict(row):
             gain = model.gain()
-            if row == 5:  # As a training job would.
+            if row == 5 and gain == 1:  # As a training job would.
                 os.replace(*map(bytes.fromhex, {[bytes(tmp_path / name).hex() for name in ("new.txt", "weights.txt")]}))
             return gain
-        @meshflow.workflow
+        @meshflow.workflow(cache=True)
         def main():
             return predict.map(range(12))
         if __name__ == "__main__":
@@ -638,6 +651,27 @@ def test_declared_weights_that_change_during_a_map_are_named(calm: RealMesh, tmp
     """
     (tmp_path / "weights.txt").write_text("1")
     (tmp_path / "new.txt").write_text("2")
-    results, messages = output_of(calm, tmp_path, program, model=TEXT_READER + HOLDERS["cached"])
-    assert (results[0], results[-1]) == (1, 2)
-    assert "loaded changed files again: weights.txt" in messages
+    results, messages = output_of(calm, tmp_path, program, model=TEXT_READER + HOLDERS[holder])
+    assert results[0] == 1
+    assert results[-1] == 2 or holder != "cached"
+    assert f"{note}: weights.txt" in messages
+    assert output_of(calm, tmp_path, program)[0] == [2] * 12
+
+
+def test_calls_follow_a_changed_link(calm: RealMesh, tmp_path: Path) -> None:
+    program = """
+        import json, os, meshflow, model
+        def predict(_):
+            return model.gain()
+        with meshflow.Client() as client:
+            found = []
+            for gain in (1, 2, 3):
+                os.symlink(f"{gain}.txt", "new")
+                os.replace("new", "weights.txt")
+                found += client.gather(client.map(predict, range(4)))
+            print(json.dumps(found))
+    """
+    for gain in (1, 2, 3):
+        (tmp_path / f"{gain}.txt").write_text(str(gain))
+    model = TEXT_READER + HOLDERS["cached"].replace("PATH", "pathlib.Path(PATH).resolve()")
+    assert output_of(calm, tmp_path, program, model=model)[0] == [1] * 4 + [2] * 4 + [3] * 4
