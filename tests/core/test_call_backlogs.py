@@ -6,7 +6,7 @@ import networkx as nx
 import pytest
 
 from meshflow.core.caller.backlogs import sources_of
-from meshflow.core.caller.call_batches import MAX_DEPTH, Call, Function
+from meshflow.core.caller.call_batches import MAX_DEPTH, Call, Function, RunningTotal
 from meshflow.protocol.needs import Needs
 from meshflow.protocol.structs import replace
 from tests.core.builders import ANN, BOB, member
@@ -64,6 +64,21 @@ def test_it_goes_on_if_no_node_can_run_the_consumers():
 
 def test_it_goes_on_if_the_consumers_need_what_no_node_has():
     calling, _, _ = with_backlog(3, consumer=replace(INFER, needs=Needs(gpus=9)))
+    assert calling.jobs(ANN)
+
+
+def test_the_rest_of_a_running_total_counts_until_its_running_call_ends():
+    calling = Calling()
+    calling.caller.set_members([member(ANN), member(BOB, queues=("gpu",), slots=1)])
+    calling.add(*[b"path"] * 10, function=DECODE)
+    first = Call(INFER, b"batch", sources=(DECODE,), source_bytes=2**24, total=RunningTotal(3))
+    calling.caller.add([first], CODE)
+    calling.grant(BOB, 1)
+    calling.grant(ANN, 1)
+    assert calling.jobs(BOB)
+    assert not calling.jobs(ANN)
+    first.total = None
+    calling.flush()
     assert calling.jobs(ANN)
 
 

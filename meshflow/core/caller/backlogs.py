@@ -1,7 +1,8 @@
 """Pauses the calls whose large results pile up before slower calls, so that memory does not grow with a chain of maps.
 
 Invariant, because of which nothing deadlocks: a backlog consists of calls that have all their arguments, and a node
-that can run them. It pauses only lines that are earlier in their chain (`sources_of`), and never the last one.
+that can run them, or of the rest of a running total behind such a call. It pauses only lines that are earlier in their
+chain (`sources_of`), and never the last one.
 """
 
 from collections.abc import Iterable, Mapping
@@ -11,11 +12,15 @@ from meshflow.core.caller.call_batches import Call, CallQueue, Function
 from meshflow.core.dispatch.dispatch import Dispatcher
 
 _MAX_SOURCES = 8
+_MAX_TOTALS = 4
 
 
 def sources_of(call: Call, producers: Iterable[Call]) -> tuple[Function, ...]:
     """The lines that a call with large arguments from these producers may pause, the nearest ones first."""
-    earlier = {function: None for each in producers for function in (each.function, *each.sources)}
+    earlier: dict[Function, None] = {}
+    for producer in producers:
+        earlier[producer.function] = None
+        earlier |= {each: None for each in producer.sources if each.digest != call.function.digest}
     lines = (each for each in earlier if not each.has_references)
     return tuple([each for each in lines if call.inputs or each.depth < call.function.depth][:_MAX_SOURCES])
 
@@ -27,6 +32,8 @@ class Backlogs:
         self._dispatcher = dispatcher
         self.consumers: dict[Function, dict[Function, CallQueue]] = {}
         """For each producer: the lines in which its results may wait."""
+        self._latest: dict[Function, dict[str, Call]] = {}
+        """For each producer: the last call of each code that has got its results. It may lead a running total."""
         self.paused: dict[Function, None] = {}
 
     def add(self, line: CallQueue, calls: Iterable[Call]) -> None:
@@ -34,6 +41,7 @@ class Backlogs:
         for call in calls:
             for source in call.sources:
                 self.consumers.setdefault(source, {})[line.function] = line
+                self._latest.setdefault(source, {})[line.function.digest] = call
 
     def update(self, lines: Mapping[Function, CallQueue], slots: Mapping[str, int]) -> list[Function]:
         """Decide which of these lines are paused. Returns those that have changed."""
@@ -43,21 +51,32 @@ class Backlogs:
             line = lines.get(producer)
             if line is None or not line.waiting:
                 del self.consumers[producer]
+                del self._latest[producer]
             elif not line.waiting[0].is_awaited and self._is_full(producer, slots):
                 self.paused[producer] = None
         return [each for each in before | self.paused if (each in before) != (each in self.paused) and each in lines]
 
     def _is_full(self, producer: Function, slots: Mapping[str, int]) -> bool:
-        consumers = self.consumers[producer]
-        for function in [function for function, line in consumers.items() if not line.waiting]:
-            del consumers[function]
         count = 0
         total_bytes = 0
-        for function, line in consumers.items():
-            if not self._dispatcher.match(function.requirements).nodes:
+        for first, length in self._backlogs_of(producer):
+            if not self._dispatcher.match(first.function.requirements).nodes:
                 continue
-            count += len(line.waiting)
-            total_bytes += len(line.waiting) * line.waiting[0].source_bytes
-            if total_bytes >= BACKLOG_BYTES and count >= slots.get(function.queue, 0) + SPARE_COUNT:
+            count += length
+            total_bytes += length * first.source_bytes
+            if total_bytes >= BACKLOG_BYTES and count >= slots.get(first.function.queue, 0) + SPARE_COUNT:
                 return True
         return False
+
+    def _backlogs_of(self, producer: Function) -> list[tuple[Call, int]]:
+        """The first call and the length of each."""
+        lines = {function: line for function, line in self.consumers[producer].items() if line.waiting}
+        self.consumers[producer] = lines
+        backlogs = [(line.waiting[0], len(line.waiting)) for line in lines.values()]
+        latest = self._latest[producer]
+        for digest in [*latest][:-_MAX_TOTALS]:
+            del latest[digest]
+        for digest, call in latest.items():
+            if digest != producer.digest and (total := call.total) is not None:
+                backlogs.append((call, total.waiting_count))
+        return backlogs

@@ -155,6 +155,13 @@ class LargeCode(Protocol):
 Arguments = bytes | LargeArguments
 
 
+class RunningTotal(Struct, frozen=False, eq=False):
+    """Calls of one function, of which each takes the result of the one before, and other results."""
+
+    waiting_count: int = 0
+    """How many of them lack only the result of the one before. Any thread may set this."""
+
+
 class Call(Struct, frozen=False, eq=False):
     """One call, as its client knows it."""
 
@@ -191,6 +198,8 @@ class Call(Struct, frozen=False, eq=False):
     """The functions whose calls have led to its large arguments (`backlogs.py`)."""
     source_bytes: int = 0
     """The size of these arguments, here and on nodes."""
+    total: RunningTotal | None = None
+    """The one whose next call waits for this call; None once this call has ended. Any thread may set this."""
 
 
 class CallQueue(Struct, frozen=False):

@@ -19,7 +19,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from meshflow.core.caller.backlogs import sources_of
-from meshflow.core.caller.call_batches import MAX_DEPTH
+from meshflow.core.caller.call_batches import MAX_DEPTH, Call
 from meshflow.packing.calls import dump_arguments
 from meshflow.packing.placeholders import FuturePlaceholder, is_future, map_leaves
 from meshflow.packing.references import input_placeholder
@@ -29,6 +29,7 @@ from meshflow.pickling.kept_value import KeptValue
 from meshflow.protocol.structs import replace
 from meshflow.session.calls.failed_call import name_source
 from meshflow.session.calls.future import CallFuture
+from meshflow.session.calls.running_totals import RunningTotals
 from meshflow.session.connection.call_results import CallFailed, settle
 
 if TYPE_CHECKING:
@@ -80,9 +81,14 @@ class DeferredCall:
         if is_large or self.inputs:
             self._join_chain(is_large=is_large)
 
+    @property
+    def producers(self) -> list[Call]:
+        """The calls of its futures."""
+        return [each.call for each in self.futures if hasattr(each, "call")]
+
     def _join_chain(self, *, is_large: bool) -> None:
         call = self.call
-        producers = [each.call for each in self.futures if hasattr(each, "call")]
+        producers = self.producers
         if is_large:
             depth = max([each.function.depth for each in producers], default=0)
             call.function = replace(call.function, depth=min(depth + 1, MAX_DEPTH))
@@ -105,6 +111,7 @@ class DeferredCalls:
         self._lock = threading.Lock()
         self._remaining: dict[DeferredCall, int] = {}
         """The waiting calls, and the number of futures for which each waits."""
+        self._totals = RunningTotals()
         self._ready: dict[int, deque[Callable[[], None]]] = {}
         """What each thread has to do. If one did the work of others, these would make further values meanwhile."""
 
@@ -113,6 +120,8 @@ class DeferredCalls:
         futures = dict.fromkeys(deferred.futures)
         with self._lock:
             self._remaining[deferred] = len(futures)
+            if len(futures) > 1:
+                self._totals.add(deferred.call, deferred.producers)
         for future in futures:
             if isinstance(future, CallFuture):
                 future._when_made(partial(self._on_made, deferred, send, future))
@@ -147,7 +156,9 @@ class DeferredCalls:
                 deferred.inputs[future] = held
             self._remaining[deferred] -= 1
             if self._remaining[deferred] and not has_failed:
+                self._totals.note_result(deferred.call, getattr(future, "call", None), self._remaining[deferred])
                 return
+            self._totals.remove(deferred.call)
             del self._remaining[deferred]
         thread = threading.get_ident()
         is_nested = thread in self._ready
