@@ -31,12 +31,12 @@ from meshflow.dependencies import file_events, frames, modules, shell_settings, 
 from meshflow.dependencies.compiled import CompiledPackages
 from meshflow.dependencies.deferred_paths import CallSite, PathsByFolder
 from meshflow.dependencies.environment import is_of_host, variable_dependency
-from meshflow.dependencies.literals import packages_in, paths_in, with_imported
+from meshflow.dependencies.literals import packages_in, with_imported
 from meshflow.dependencies.model_readers import watch_model_readers
 from meshflow.dependencies.modules import REFERENCE, ModuleTracker
 from meshflow.dependencies.paths import CodeVersion, encode_record, simple_join, stream_dependency
 from meshflow.dependencies.recording import REFERENCED, Recording
-from meshflow.dependencies.retained_state import RetainedState
+from meshflow.dependencies.task_code import NO_CODE, NamedPaths, TaskCode
 from meshflow.dependencies.tracing import Trace, variables_of, wrap_popen
 from meshflow.dependencies.versions import Versions
 from meshflow.dependencies.workers import has_fork_server
@@ -50,7 +50,6 @@ from meshflow.interpreter.wrapping import wrap
 from meshflow.pickling import random_streams, reducers
 from meshflow.protocol import dependencies
 from meshflow.protocol.dependencies import Dependency, Kind
-from meshflow.protocol.structs import Struct, field
 from meshflow.sources import importer
 from meshflow.system import linux
 from meshflow.system.platforms import fcntl, posixsubprocess
@@ -76,24 +75,6 @@ class _Unbound(staticmethod):  # type: ignore[type-arg]
         return self.__wrapped__.__name__
 
 
-class _TaskCode(Struct, frozen=False):
-    """What the observer knows of the code of some tasks."""
-
-    references: dict[Dependency, None]
-    """The modules from which it comes."""
-    paths: Sequence[str] = ()
-    """Those among its constants, also in the modules that it has imported."""
-    module_count: int = 0
-    """That of the process when `paths` were found."""
-    packages: dict[str, str | None] = field(default_factory=dict)
-    """The installed ones that it has imported, each with the last run for which this was recorded."""
-    state: RetainedState | None = None
-    """For calls: that of its globals."""
-
-
-_NO_CODE = _TaskCode({})
-
-
 class Observer:
     """Observes the tasks of this process, one at a time."""
 
@@ -112,8 +93,8 @@ class Observer:
         self._compiled = CompiledPackages()
         self._thread = threading.local()
         self._is_prepared = self._is_listening = self._is_watching = False
-        self._codes: dict[object, _TaskCode] = {}
-        self._code = _NO_CODE
+        self._codes: dict[object, TaskCode] = {}
+        self._code = NO_CODE
         self._functions: Sequence[object] = ()
         self._values: Sequence[object] = ()
         """The code and the inputs of the running task."""
@@ -329,7 +310,7 @@ class Observer:
     def record_code(self, key: object, functions: Sequence[object]) -> None:
         """The task consists of these functions and classes, which were unpickled since `begin`, or earlier with the
         same key."""
-        self._code = self._codes.get(key) or self._codes.setdefault(key, _TaskCode({}))
+        self._code = self._codes.get(key) or self._codes.setdefault(key, TaskCode({}))
         self._functions = functions
         if self._recording is not None and (events := self._recording.events):
             self._code.references.update((each, None) for each in events if each.detail == REFERENCE)
@@ -438,7 +419,7 @@ class Observer:
         return reading_code(functions, [*self._code.packages, *self._packages], loaded)
 
     def _code_packages(self) -> dict[str, str | None]:
-        known = {} if self._code is _NO_CODE else self._code.packages
+        known = {} if self._code is NO_CODE else self._code.packages
         known |= self._packages | known
         self._packages = {}
         self._task_imports.clear()
@@ -469,7 +450,7 @@ class Observer:
                 recording.events.append(stream_dependency())
             if self._packages:
                 self._code_packages()
-        references, self._recording, self._code = self._code.references, None, _NO_CODE
+        references, self._recording, self._code = self._code.references, None, NO_CODE
         self._functions = self._values = ()
         self._is_staged = False
         if recording is None or not (recording.is_used or tracker.has_dependencies or self._is_watching):
@@ -536,36 +517,8 @@ class Observer:
                 file_events.record_path(recording, path)
 
     def _record_path_constants(self, recording: Recording, _: object) -> None:
-        if self._code is not _NO_CODE and self._code.module_count != len(sys.modules):
-            self._code.module_count = len(sys.modules)
-            self._code.paths = self._paths_of_code()
-        for path in (*self._code.paths, *paths_in(self._values)):
-            if (path[:1] == "/" or not self._is_staged) and states.kind_of(states.status_of(path)) == dependencies.FILE:
-                file_events.record_path(recording, path)
-        if self._compiled.readers():
-            self._record_files_in_settings(recording)
-        if "duckdb" in sys.modules and not self._is_staged:
-            from meshflow.dependencies import queries  # Few tasks need it.
-
-            for pattern in (*queries.patterns_in(self._functions, has_code=True), *queries.patterns_in(self._values)):
-                queries.record_matches(recording, pattern)
-
-    def _record_files_in_settings(self, recording: Recording) -> None:
-        from meshflow.dependencies import setting_values  # Few tasks need it.
-
-        if settings := setting_values.texts_of(filter(setting_values.has_keys, recording.known_files)):
-            code = [*with_imported(self._functions), *self._values]
-            for path in setting_values.used_files(code, settings, only_absolute=self._is_staged):
-                file_events.record_path(recording, path)
-
-    def _paths_of_code(self) -> list[str]:
-        functions = with_imported(self._functions)
-        paths = paths_in(functions, has_code=True)
-        if self._compiled.readers():
-            from meshflow.dependencies.composed_paths import composed_files  # Few tasks need it.
-
-            paths += composed_files(functions, only_absolute=self._is_staged)
-        return paths
+        has_readers = bool(self._compiled.readers())
+        NamedPaths(self._code, self._functions, self._values, self._is_staged, has_readers).record(recording)
 
     @property
     def recording(self) -> Recording:
