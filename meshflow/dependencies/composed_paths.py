@@ -8,6 +8,7 @@ import os
 import re
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import ExitStack, suppress
 from functools import lru_cache
 from itertools import islice
 
@@ -83,4 +84,10 @@ class _Folders:
 
 @lru_cache(maxsize=16)
 def _sorted_names(folder: str, _identity: object) -> list[str]:
-    return sorted(["..", *(each.name for each in states.entries_of(folder))])
+    with ExitStack() as stack:
+        if states.stand_ins:  # Other processes may watch this host's copy of a project.
+            from meshflow.system.listing_lock import own_listing  # Other systems cannot import it.
+
+            with suppress(OSError):
+                stack.enter_context(own_listing())
+        return sorted(["..", *(each.name for each in states.entries_of(folder))])

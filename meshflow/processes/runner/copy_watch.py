@@ -8,19 +8,18 @@ Source: inotify(7).
 
 import ctypes
 import errno
-import fcntl
 import os
 import posix
 import struct
 import sys
-import tempfile
 import threading
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 
 from meshflow.dependencies.paths import dependency_name
 from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.system import file_systems
+from meshflow.system.listing_lock import own_listing
 
 MAX_FOLDERS = 2000
 """A user may have only 8192 watches on older kernels, and each task process needs its own."""
@@ -159,25 +158,14 @@ class CopyWatch:
         self._paths.clear()
         try:
             self._fileno = _checked(self._libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC))
-            with self._listing():
+            with own_listing() as lock_file:
+                self._lock_file_watch = self._add_watch(lock_file, _MODIFIED | _CLOSED | _GONE)
                 self._watch_trees()
         except OSError:
             self.is_blind = True
             self.close()
         self._is_outdated = False
         self._read_events()
-
-    @contextmanager
-    def _listing(self) -> Iterator[None]:
-        path = f"{tempfile.gettempdir()}/meshflow-copy-watch-{os.getuid()}"
-        fileno = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
-        try:
-            fcntl.flock(fileno, fcntl.LOCK_EX)
-            self._lock_file_watch = self._add_watch(path, _MODIFIED | _CLOSED | _GONE)
-            os.write(fileno, b"\n")
-            yield
-        finally:
-            os.close(fileno)
 
     def _watch_trees(self) -> None:
         paths = [*self.roots]

@@ -1,10 +1,13 @@
 """The files that a formatted path may name."""
 
 import os
+from contextlib import closing
 
 import pytest
 
+from meshflow.dependencies import states
 from meshflow.dependencies.composed_paths import composed_files
+from meshflow.processes.runner.copy_watch import CopyWatch
 
 FILES = ["models/a.onnx", "models/b.onnx", "models/v2/net.onnx", "models/epoch_007.bin", "frames/a.png", "a.onnx.txt"]
 
@@ -42,3 +45,12 @@ def test_a_step_gets_no_relative_paths():
 
 def test_texts_for_endless_paths_end():
     assert "models/a.onnx" in composed_files([".", "..", "/", "models", "a", "onnx", *map(str, range(20))])
+
+
+def test_the_search_is_no_use_of_a_watched_copy(tmp_path, monkeypatch):
+    (tmp_path / "net.onnx").write_text("")
+    monkeypatch.setitem(states.stand_ins, "/stand-in", str(tmp_path))
+    with closing(CopyWatch([str(tmp_path)])) as watch:
+        watch.begin()
+        assert composed_files([str(tmp_path), "/net", ".onnx"]) == [f"{tmp_path}/net.onnx"]
+        assert watch.take() == []
