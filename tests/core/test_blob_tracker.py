@@ -130,6 +130,16 @@ def test_failed_run_ends_only_after_blobs_for_retry_are_stored() -> None:
 
 
 @pytest.mark.usefixtures("without_chains")
+def test_the_owner_sleeps_while_blobs_for_retry_are_stored() -> None:
+    run = driven("a b", "a>b")
+    run.hand_out(1)
+    run.report(finished(attempt(1), State.FAILED, reason="no"), first=2)
+    for now in (0.0, 10.0):
+        run.write(now)
+        assert run.owner.writer.deadline() > now
+
+
+@pytest.mark.usefixtures("without_chains")
 def test_dead_or_silent_blob_holder_does_not_block_run_end() -> None:
     gone, silent = (driven("a b", "a>b", keep_s=60.0) for _ in range(2))
     for run in (gone, silent):

@@ -77,13 +77,18 @@ class DagWriter:
             if drops := self._blobs.drop():
                 log.add(then=drops)
         effects: list[Effect] = []
-        if is_done and not self.is_ending and not self._active:
+        if self._is_saving:
             effects = self._blobs.save_needed(self._dispatcher.members, now)
             if self._blobs.is_saved:
                 self._end(wall_at, is_last=is_last)
         elif not self.is_ending and (counts := self._progress.due(now)):
             log.add(requests=counts)
         return effects + log.flush(wall_at)
+
+    @property
+    def _is_saving(self) -> bool:
+        """Whether the run ends as soon as the values for a retry are in the store."""
+        return self._fold.is_done and not self.is_ending and not self._active
 
     def _end(self, wall_at: float, *, is_last: bool) -> None:
         self.is_ending = True
@@ -117,7 +122,8 @@ class DagWriter:
         """When `flush` is next due without any input."""
         if self._is_gathering:  # Everything else in the next batch waits too.
             return self._gather_until
-        due = min(self._blobs.deadline(), math.inf if self.is_ending else self._progress.deadline())
+        has_progress = not (self.is_ending or self._is_saving)
+        due = min(self._blobs.deadline(), self._progress.deadline() if has_progress else math.inf)
         return due if self._log.is_appending else min(due, self._receipts.deadline())
 
 
