@@ -141,6 +141,16 @@ def test_calls_start_in_the_project_on_another_host_that_sees_it(project):  # no
     assert (project.hosts_of("read"), project.said) == (["other"], "")
 
 
+def test_calls_that_only_another_host_may_run_start_in_the_project_if_it_sees_that(project, node_file):  # noqa: F811
+    (project.marks / "gain.txt").write_text("5")
+    project.path = str(project.marks)
+    node_file("other", "gain.txt")
+    node_file("other", "dark.txt")
+    source = "with meshflow.Client() as client:\n    far = client.options(queue='far')\n"
+    source += "    print(far.submit(read).result(), far.submit(lambda: read('dark.txt')).result())"
+    assert project.python("-c", program(project, source)) == "5 other\n"
+
+
 @pytest.mark.parametrize(
     "expression",
     [

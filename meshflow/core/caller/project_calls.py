@@ -80,8 +80,11 @@ class ProjectCalls:
             return b"", NO_DIRECTIVES
         is_known = self._is_known(function)
         need = self.need_of(function) if is_known else self._common_need(project.host)
-        if need is None or not self._can_get(function.requirements._replace(project=need)):
-            return project.encoded, NO_DIRECTIVES
+        if need is None:
+            return project.encoded, _DIRECTIVES[Start.NODE_FOLDER]
+        if not self._can_get(function.requirements._replace(project=need)):
+            may_repeat = not (function.at_most_once or function.here)  # If only the node's folder has their file.
+            return project.encoded, _DIRECTIVES[Start.ANYWHERE if may_repeat else Start.NODE_FOLDER]
         may_try = not (is_known or function.at_most_once or function.here)
         return project.encoded, _DIRECTIVES[Start.PROJECT_OR_STAND_IN if may_try else Start.PROJECT]
 

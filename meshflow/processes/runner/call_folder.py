@@ -6,7 +6,8 @@ import re
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from typing import Any
+from functools import partial
+from typing import Any, Protocol
 
 from meshflow.attempts.attempt import AttemptEnd
 from meshflow.dependencies import calls as observed_calls
@@ -29,9 +30,11 @@ from meshflow.protocol.records import State
 from meshflow.protocol.structs import replace
 from meshflow.volumes.run_folders import FolderAccess, RunFolders
 
-_MakeCalls = Callable[[], list[Result]]
-
 _REST_OF_PATH = rb"[\w./+-]+"
+
+
+class _MakeCalls(Protocol):
+    def __call__(self, is_in_project: bool) -> list[Result]: ...
 
 
 class CallFolder:
@@ -59,7 +62,7 @@ class CallFolder:
         if job.project != self._encoded:
             self._look_at(job.project)
         start = job.directives.start
-        if start is Start.ANYWHERE:
+        if start is Start.NODE_FOLDER or (start is Start.ANYWHERE and not self._is_seen):
             return self._in_node_folder(job, make_calls)
         if self._is_seen:
             return self._in_project(job, make_calls)
@@ -87,7 +90,7 @@ class CallFolder:
         """The calls cannot move, so the user is told of the project's paths that they use here."""
         is_here = not remote_folder_of(job.payload)
         with self._own_paths.watching(self._roots) as used:
-            ended = batch_end(job, make_calls())
+            ended = batch_end(job, make_calls(is_in_project=False))
         if is_here and f"{self._project.path}/" in self._roots and os.path.isdir(self._project.path):
             used = used or [self._project.path]
         if not used:
@@ -97,8 +100,8 @@ class CallFolder:
 
     def _in_project(self, job: BatchJob, make_calls: _MakeCalls) -> AttemptEnd:
         self._state.move_to(self._project.path)
-        results = make_calls()
-        may_repeat = job.directives.start is Start.PROJECT_OR_STAND_IN
+        results = make_calls(is_in_project=True)
+        may_repeat = job.directives.start is not Start.PROJECT
         if may_repeat and self._misses_node_file(results, os.path.exists):
             return _returned(is_in_node_folder=True)
         return batch_end(job, results)
@@ -130,7 +133,7 @@ class CallFolder:
         observed_calls.check_record = guard.checked_record
         try:
             guard.begin()
-            results = guard.call(make_calls)
+            results = guard.call(partial(make_calls, is_in_project=True))
             if observer.is_recording:  # A cached call has ended the recording.
                 observer.record_values(())
                 observer.record_code(job.payload, [self._callees.function_of(job.payload)])

@@ -25,7 +25,6 @@ from meshflow.processes.runner.folder_note import CallCheck
 from meshflow.processes.runner.node_link import TaskClient
 from meshflow.processes.runner.observed_callee import ObservedCallee
 from meshflow.processes.runner.reset import ProcessState
-from meshflow.protocol.directives import Start
 from meshflow.protocol.jobs import BatchJob
 from meshflow.protocol.outcomes import PLAIN
 from meshflow.protocol.records import State
@@ -88,9 +87,12 @@ class Callees:
         number: int,
         cells: "list[int] | memoryview[int]",
         client: TaskClient | None = None,
+        *,
+        is_in_project: bool = False,
     ) -> list[Result]:
         """Make the calls of a job, for `batch_end`. The first time, the node sends the code of their function, too. A
-        large result ends the batch. A job with needs has a `client`.
+        large result ends the batch. A job with needs has a `client`. `is_in_project`: the process has entered the
+        folder of the calls, or its stand-in.
 
         Raises:
             OSError: there is no memory or descriptor for the file.
@@ -107,8 +109,8 @@ class Callees:
         data = load_references(job.code_data, files) if job.code_data else None
         assert not isinstance(data, ChainedArguments)
         self._leased.pop(digest, None)
-        callee = self._get(digest, code, data, may_move=job.directives.start is Start.ANYWHERE)
-        if job.directives.start is Start.ANYWHERE:
+        callee = self._get(digest, code, data, may_move=not is_in_project)
+        if not is_in_project:
             self._folder_check.begin(digest, callee.function)
         if client is not None:
             limited.announce_call(digest, job.needs, client)

@@ -353,12 +353,12 @@ class TaskRunner:
     def _batch(self, job: BatchJob, number: int, files: _Files) -> AttemptEnd:
         client = TaskClient(self._link, number) if job.needs != NO_NEEDS else None
 
-        def make_calls() -> list[Result]:
+        def make_calls(is_in_project: bool) -> list[Result]:
             code = self._codes.pop(job.payload, None)  # A batch that is returned at once leaves it for the next.
-            return self._callees.make_calls(job, code, files, number, self._cells, client)
+            return self._callees.make_calls(job, code, files, number, self._cells, client, is_in_project=is_in_project)
 
         if not job.project:
-            return calls.batch_end(job, make_calls())
+            return calls.batch_end(job, make_calls(is_in_project=False))
         if self._call_folder is None:
             from meshflow.processes.runner.call_folder import CallFolder  # Only other hosts need it.
 
