@@ -13,7 +13,7 @@ from functools import lru_cache
 from itertools import islice
 
 from meshflow.dependencies import states
-from meshflow.dependencies.literals import integers_in, texts_in
+from meshflow.dependencies.literals import texts_in, variable_numbers_in
 from meshflow.dependencies.named_files import is_file
 from meshflow.dependencies.paths import absolute_path
 from meshflow.system import file_times, lookup_watch
@@ -28,17 +28,24 @@ _has_suffix = re.compile(r"\.[A-Za-z]\w{0,15}$|^\.$").search
 
 
 def composed_files(values: Sequence[object], *, only_absolute: bool = False) -> list[str]:
-    """Their paths, for these functions and values. A path that is one of the texts is left out."""
+    """Their paths, for these functions and values, and the environment variables that they name. A path that is one of
+    the texts is left out."""
     short = islice((each for each in texts_in(values, has_code=True) if len(each) < _MAX_LENGTH), _MAX_TEXTS)
     texts = [part for text in short for part in _PLACEHOLDER.split(text)]
-    if not any(map(_has_suffix, texts)):
+    variables = [os.environ.get(name, "") for name in texts if name.isidentifier()]
+    if not any(map(_has_suffix, (*texts, *variables))):
         return []
-    variables = (os.environ.get(name, "") for name in texts if name.isidentifier())
-    numbers = (form % each for each in integers_in(values)[:_MAX_TEXTS] for form in ("%d", "%02d", "%03d", "%04d"))
+    numbers = [text for each in variable_numbers_in(values)[:_MAX_TEXTS] for text in _spellings(each)]
     parts = dict.fromkeys(filter(None, (*texts, *variables, *numbers)))
     starts = [each for each in parts if each.startswith("/") or not only_absolute]
     with lookup_watch.unwatched():
-        return [path for path in _beginnings(starts, [*parts]) if path not in parts and is_file(path)]
+        composed = (path for path in _beginnings(starts, [*parts]) if path not in parts)
+        whole = (each for each in variables if each.startswith("/") or (each and not only_absolute))
+        return [*filter(is_file, dict.fromkeys([*composed, *whole]))]
+
+
+def _spellings(number: float) -> list[str]:
+    return [form % number for form in (("%d", "%02d", "%03d", "%04d") if type(number) is int else ("%r", "%g"))]
 
 
 def _beginnings(starts: Iterable[str], parts: Sequence[str]) -> Iterator[str]:

@@ -5,6 +5,7 @@ import functools
 import gc
 import re
 import sys
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, islice
 from pathlib import PurePath
@@ -12,6 +13,7 @@ from types import BuiltinFunctionType, CodeType, FunctionType, MethodType, Modul
 from typing import Any
 
 from meshflow.dependencies import table_texts
+from meshflow.dependencies.entry_paths import Access, entry_paths
 from meshflow.interpreter import user_code
 from meshflow.interpreter.loaded_modules import file_of, is_installed, variable
 
@@ -50,6 +52,14 @@ def texts_in(values: Iterable[object], *, has_code: bool = False) -> list[str]:
 def integers_in(values: Iterable[object]) -> list[int]:
     """Those in these values that are small enough for the name of a file."""
     return [each for each in _reachable(values, False) if type(each) is int and abs(each) < _MAX_INTEGER]
+
+
+def variable_numbers_in(values: Iterable[object]) -> list[float]:
+    """The small numbers in these values, and in the variables of the user's functions among them."""
+    found = _reachable(values, True)
+    constants = Counter(id(each) for code in found if type(code) is CodeType for each in code.co_consts)
+    numbers = {id(each): each for each in found if type(each) in (int, float) and abs(each) < _MAX_INTEGER}
+    return [numbers[key] for key in Counter(map(id, found)) - constants if key in numbers]
 
 
 def identifiers_in(functions: Iterable[object]) -> list[str]:
@@ -152,4 +162,23 @@ def _is_user_class(kind: type) -> bool:
 
 def _function_references(function: FunctionType) -> Iterator[object]:
     yield from (function.__code__, function.__defaults__, function.__kwdefaults__)
-    yield from (table[name] for table, name in user_code.used_globals(function))
+    for table, name in user_code.used_globals(function):
+        if table is function.__globals__ and _has_entries(table[name]):
+            yield from (_entry(table[name], path) for path in entry_paths(function.__code__, name))
+        else:
+            yield table[name]
+
+
+def _has_entries(value: object) -> bool:
+    """Settings also name the data and outputs of other functions."""
+    return type(value) in (dict, SimpleNamespace) or type(value).__module__ == "argparse"
+
+
+def _entry(value: Any, path: Sequence[Access]) -> object:
+    """The part of some settings to which these lookups lead, as far as that is certain."""
+    for each in path:
+        entries = value if type(value) is dict else getattr(value, "__dict__", {})
+        if not _has_entries(value) or each.is_attribute == (type(value) is dict) or each.key not in entries:
+            break
+        value = entries[each.key]
+    return value
