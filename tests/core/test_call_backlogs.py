@@ -82,6 +82,15 @@ def test_the_rest_of_a_running_total_counts_until_its_running_call_ends():
     assert calling.jobs(ANN)
 
 
+def test_much_credit_takes_only_few_calls_with_large_results():
+    calling = Calling()
+    calling.caller.set_members([member(ANN, slots=1), member(BOB, queues=("gpu",), slots=1)])
+    calling.add(*[b"path"] * 50, function=DECODE)
+    calling.caller.add([Call(INFER, b"batch", sources=(DECODE,), source_bytes=2**24)], CODE)
+    calling.grant(ANN, 50)
+    assert len(calling.jobs(ANN)) == 4
+
+
 def test_other_functions_are_not_paused():
     calling, _, _ = with_backlog(3)
     calling.add(b"7")

@@ -56,6 +56,13 @@ class Backlogs:
                 self.paused[producer] = None
         return [each for each in before | self.paused if (each in before) != (each in self.paused) and each in lines]
 
+    def room(self, line: CallQueue, slots: int) -> int:
+        """How many more batches a producer in `consumers` may have on nodes. For quick calls, nodes grant far
+        more credit than a backlog may hold."""
+        size_bytes = max(call.source_bytes for call in self._latest[line.function].values())
+        limit = max(2 * slots + SPARE_COUNT, BACKLOG_BYTES // max(1, size_bytes))
+        return max(0, limit - line.out_count)
+
     def _is_full(self, producer: Function, slots: Mapping[str, int]) -> bool:
         count = 0
         total_bytes = 0

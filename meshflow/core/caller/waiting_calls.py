@@ -72,7 +72,7 @@ class WaitingCalls:
     @property
     def is_empty(self) -> bool:
         """Whether no calls are waiting."""
-        return not (self._places or self._touched or self._delayed or self._backlogs.paused)
+        return not (self._places or self._touched or self._delayed or self._backlogs.consumers)
 
     @property
     def count(self) -> int:
@@ -132,6 +132,7 @@ class WaitingCalls:
         if self._backlogs.consumers:
             for function in self._backlogs.update(self._lines, self.slots):
                 self._touch(function)
+            self._touched |= dict.fromkeys(self._backlogs.consumers)  # Their batches may have returned.
 
     def add_at(self, at: float, call: Call, code: bytes) -> None:
         """Add a call when `add_due` is called at this time."""
@@ -301,7 +302,10 @@ class WaitingCalls:
     def _wanted(self, line: CallQueue) -> int:
         if not self._may_send(line):
             return 0
-        wanted = min(line.batch_count(self.slots.get(line.function.queue, 0)), self._settings.max_batches)
+        slots = self.slots.get(line.function.queue, 0)
+        wanted = min(line.batch_count(slots), self._settings.max_batches)
+        if self._backlogs.consumers and line.function in self._backlogs.consumers:
+            wanted = min(wanted, self._backlogs.room(line, slots))
         return (
             max(0, wanted - self._idle_counts.get(line.function.lane, 0)) if self.may_lease(line.function) else wanted
         )
