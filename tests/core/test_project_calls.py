@@ -84,7 +84,7 @@ def test_a_returned_call_does_not_wait_for_a_home_that_cannot_load_it():
 def test_a_call_that_has_missed_a_file_of_its_node_starts_in_the_folder_of_the_node():
     calling, job = sent_to_other(SQUARE)
     give_back(calling, BOB, job, Outcome(Cause.NEEDS_PROJECT, error=ErrorInfo(is_in_node_folder=True)))
-    assert [each.directives.start for each in calling.jobs(BOB)] == [Start.ANYWHERE]
+    assert [each.directives.start for each in calling.jobs(BOB)] == [Start.NODE_FOLDER]
 
 
 def test_closures_of_one_name_are_not_all_tried_in_vain():
