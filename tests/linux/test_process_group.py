@@ -1,5 +1,6 @@
 """A command and its children: how they are fed, heard, awaited and ended."""
 
+import gc
 import os
 import signal
 import sys
@@ -266,6 +267,7 @@ def test_unkillable_process_group_is_logged_and_abandoned(
     [({"cwd": "/no/such/folder"}, FileNotFoundError), ({"env": {"A=B": "c"}}, ValueError)],
 )
 def test_a_command_that_cannot_start_leaves_nothing_open(options: dict[str, Any], error: type[Exception]) -> None:
+    gc.collect()  # Otherwise it may close the files of earlier tests meanwhile.
     before = os.listdir("/proc/self/fd")
     with pytest.raises(error), start("true", stdin=b"", stdout=received([]), **options):
         pass

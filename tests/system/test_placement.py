@@ -222,20 +222,22 @@ def read(name):
 
 with Client(connect=sys.argv[1]) as client:
     print(client.submit(read, sys.argv[2]).result(), "absolute", file=sys.stderr)
+    print(client.submit(read, "gain.txt").result(), "in both folders", file=sys.stderr)
     print(client.options(here=True).submit(read, "gain.txt").result(), "here", file=sys.stderr)
-    print(*set(client.gather(client.map(read, ["gain.txt"] * 200))), "relative", file=sys.stderr)
+    print(*set(client.gather(client.map(read, ["dark.txt"] * 200))), "relative", file=sys.stderr)
 """
 
 
 def test_calls_on_another_host_say_once_that_they_read_in_another_folder(pair: tuple[RealMesh, RealMesh]) -> None:
     first, second = pair
     second.write("gain.txt", "7")
+    second.write("dark.txt", "7")
     command = [*first.prefix, sys.executable, first.write("caller.py", CALLER), FIRST, first.write("gain.txt", "2")]
     done = subprocess.run(
         command, cwd=first.work, env=first.environment, capture_output=True, text=True, timeout=PATIENCE_S
     )
     before, _, after = done.stderr.partition("2 here\n")
-    assert (before, "7 relative" in after) == ("2 absolute\n", True)
+    assert (before, "7 relative" in after) == ("2 absolute\n2 in both folders\n", True)
     assert after.count(f"calls have used relative paths in {second.work} ") == 1
 
 

@@ -89,8 +89,11 @@ def test_an_edit_is_named_and_remake_gives_the_new_value(client, top, case, file
     completed(run(client, top))
     assert notes(run(client, top)) == "[]"
     save(top.parent / "disk/ref", 2)
-    assert f"{top.parent}/disk/ref/ {MAY_READ}" in notes(run(client, top))
-    completed(client.submit_packed(packed(top), remake=True))
+    if case in ("settings", "attribute") and not files:  # The settings and the argument spell the whole path.
+        completed(run(client, top))
+    else:
+        assert f"{top.parent}/disk/ref/ {MAY_READ}" in notes(run(client, top))
+        completed(client.submit_packed(packed(top), remake=True))
     assert outputs(top) == {"o": b"2"}
 
 
