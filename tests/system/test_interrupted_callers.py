@@ -104,6 +104,7 @@ def test_second_ctrl_c_abandons_the_cleanup(mesh):
 
 def test_ended_caller_is_not_waited_for(mesh):
     with exposing(mesh, "late=true") as process:
+        assert any("scan completed" in line for line in process.stderr)  # Its successor starts before this is logged.
         assert "clean-up" not in interrupt(process)
     assert process.returncode == 130
 
