@@ -1,6 +1,5 @@
 """A client that many threads use at once."""
 
-import os
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -10,6 +9,7 @@ import meshflow
 from meshflow import task, workflow
 from meshflow.protocol.records import State
 from tests.client.fake_mesh import FakeMesh
+from tests.descriptors import baseline_descriptor_count, descriptor_count
 from tests.patience import PATIENCE_S
 
 COUNT = 50
@@ -40,14 +40,10 @@ def short():
     nothing()
 
 
-def descriptor_count():
-    return len(os.listdir("/proc/self/fd"))
-
-
 @pytest.mark.system
 def test_threads_waiting_for_run_do_not_each_open_connection():
     with meshflow.local(2) as client, ThreadPoolExecutor(COUNT) as pool:
-        before = descriptor_count()
+        before = baseline_descriptor_count()
         run = client.submit(short)
         together = threading.Barrier(COUNT)
 

@@ -11,6 +11,7 @@ import pytest
 
 from meshflow.system import linux
 from meshflow.system.packet_queue import JobQueue, take_packet
+from tests.descriptors import baseline_descriptor_count, descriptor_count
 
 LARGE = bytes(range(256)) * 8 * 1024
 
@@ -49,9 +50,9 @@ def ends() -> Iterator[Ends]:
 @pytest.fixture
 def _no_leak() -> Iterator[None]:
     """Fails if the test leaves more descriptors open than there were."""
-    before = os.listdir("/proc/self/fd")
+    before = baseline_descriptor_count()
     yield
-    assert len(os.listdir("/proc/self/fd")) == len(before)
+    assert descriptor_count() == before
 
 
 def fill(queue: JobQueue) -> int:

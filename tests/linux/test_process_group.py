@@ -1,6 +1,5 @@
 """A command and its children: how they are fed, heard, awaited and ended."""
 
-import gc
 import os
 import signal
 import sys
@@ -19,6 +18,7 @@ from meshflow.system import linux, process_group
 from meshflow.system.credentials import Identity
 from meshflow.system.output_stream import Output
 from meshflow.system.process_group import ProcessGroup, StopSignal, running
+from tests.descriptors import baseline_descriptor_count, descriptor_count
 from tests.patience import PATIENCE_S
 from tests.tasks.task_fakes import FakeRun, Watched
 
@@ -267,21 +267,20 @@ def test_unkillable_process_group_is_logged_and_abandoned(
     [({"cwd": "/no/such/folder"}, FileNotFoundError), ({"env": {"A=B": "c"}}, ValueError)],
 )
 def test_a_command_that_cannot_start_leaves_nothing_open(options: dict[str, Any], error: type[Exception]) -> None:
-    gc.collect()  # Otherwise it may close the files of earlier tests meanwhile.
-    before = os.listdir("/proc/self/fd")
+    before = baseline_descriptor_count()
     with pytest.raises(error), start("true", stdin=b"", stdout=received([]), **options):
         pass
-    assert os.listdir("/proc/self/fd") == before
+    assert descriptor_count() == before
 
 
 @pytest.mark.usefixtures("exit_watch")
 def test_a_command_that_ran_leaves_nothing_open(owner: FakeRun) -> None:
-    before = len(os.listdir("/proc/self/fd"))
+    before = baseline_descriptor_count()
     with start("cat; echo x >&2", stdin=b"a", stdout=received([]), stderr=received([])) as group:
         group.wait(StopSignal(owner.stop_fileno()))
     with start("sleep 600", stdin=b"a", stdout=received([]), stderr=received([])):
         pass
-    assert len(os.listdir("/proc/self/fd")) == before
+    assert descriptor_count() == before
 
 
 def test_wait_does_not_poll() -> None:

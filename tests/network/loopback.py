@@ -1,6 +1,5 @@
 """Transports on loopback, for tests: made, waited for and closed."""
 
-import os
 import select
 import time
 from collections.abc import Callable
@@ -36,11 +35,6 @@ def number_of(message: Message) -> int:
     """The number in a Probe."""
     assert isinstance(message, Probe), message
     return message.seq
-
-
-def descriptor_count() -> int:
-    """How many descriptors this process has open."""
-    return len(os.listdir("/proc/self/fd"))
 
 
 class Loopback:

@@ -24,7 +24,8 @@ from meshflow.network.problems import (
 )
 from meshflow.protocol.client_messages import AskStatus, Draining
 from meshflow.protocol.messages import SignalAnswer
-from tests.network.loopback import HASTY, KEY, LAST_WORDS, OTHER_KEY, SETTINGS, Loopback, descriptor_count, node_id
+from tests.descriptors import baseline_descriptor_count, descriptor_count
+from tests.network.loopback import HASTY, KEY, LAST_WORDS, OTHER_KEY, SETTINGS, Loopback, node_id
 from tests.patience import PATIENCE_S
 
 
@@ -137,7 +138,7 @@ def test_malformed_answer_raises_peer_error_and_connection_stays_usable(loopback
 
 def test_many_client_connections_share_threads_and_leak_nothing(loopback: Loopback) -> None:
     node = loopback.node()
-    before, threads = descriptor_count(), len(os.listdir("/proc/self/task"))
+    before, threads = baseline_descriptor_count(), len(os.listdir("/proc/self/task"))
     lines = [ClientConnection(node_id(100 + number), KEY, node.address, SETTINGS) for number in range(50)]
     for line in lines:
         line.send(AskStatus(1))
@@ -153,7 +154,7 @@ def test_many_client_connections_share_threads_and_leak_nothing(loopback: Loopba
 def test_socket_exhaustion_raises_with_ulimit_hint(loopback: Loopback) -> None:
     address = loopback.node().address
     few = TransportSettings(max_sockets=4, linger_s=0.1)
-    before = descriptor_count()
+    before = baseline_descriptor_count()
     line = ClientConnection(node_id(5), KEY, address, few)
     with pytest.raises(OutOfSockets, match="ulimit"):
         ClientConnection(node_id(6), KEY, address, few)

@@ -18,7 +18,8 @@ from meshflow.protocol.client_messages import AskStatus, Draining, StoreAnswers,
 from meshflow.protocol.messages import Message, Probe, ProbeAck, SignalAnswer
 from meshflow.protocol.outcome_adapter import ANSWERS_TOO_LARGE
 from meshflow.testing.lab.nodes import free_port
-from tests.network.loopback import KEY, LAST_WORDS, LOOPBACK, SETTINGS, Loopback, descriptor_count, node_id, number_of
+from tests.descriptors import baseline_descriptor_count, descriptor_count
+from tests.network.loopback import KEY, LAST_WORDS, LOOPBACK, SETTINGS, Loopback, node_id, number_of
 from tests.patience import PATIENCE_S
 
 _IDLE_S = 60.0
@@ -188,7 +189,7 @@ def test_forgetting_a_peer_closes_all_its_descriptors(loopback: Loopback) -> Non
     node = loopback.node()
     peers = [loopback.node() for _ in range(5)]
     loopback.run(until=lambda: True)
-    before = descriptor_count()
+    before = baseline_descriptor_count()
     for peer in peers:
         node.introduce(peer.me, peer.address)
         node.send(peer.me, Probe(1))
@@ -205,7 +206,7 @@ def test_idle_connections_are_closed_and_made_again_when_needed(loopback: Loopba
     assert one.deadline() == math.inf
     one.tick(1000.0)
     assert one.deadline() == 1000.0 + _IDLE_S / SWEEPS
-    before = descriptor_count()
+    before = baseline_descriptor_count()
     one.send(two.me, Probe(1))
     loopback.expect(two)
     sweeps = [1000.0 + each * _IDLE_S / SWEEPS for each in range(1, SWEEPS + 2)]
@@ -223,7 +224,7 @@ def test_connection_to_dead_address_is_closed_within_two_sweeps(loopback: Loopba
     """The dead are asked now and then whether they are back: those connections must not pile up."""
     one = loopback.node()
     one.tick(1000.0)
-    before = descriptor_count()
+    before = baseline_descriptor_count()
     one.send_to("tcp://127.0.0.1:1", Probe(1))
     loopback.run(until=one.problems)
     for sweep in (1, 2):
@@ -298,7 +299,7 @@ def test_oversized_store_answers_are_replaced_by_error_answer(loopback: Loopback
 
 def test_a_port_in_use_is_refused_with_its_address(loopback: Loopback) -> None:
     node = loopback.node()
-    before = descriptor_count()
+    before = baseline_descriptor_count()
     with pytest.raises(PortInUse, match=f"'{node.address}': the port is in use") as caught:
         Transport(node_id(9), KEY, node.address, SETTINGS)
     assert "choose another" in str(caught.value)

@@ -23,7 +23,8 @@ from meshflow.protocol.client_messages import AskStatus, Draining
 from meshflow.protocol.messages import Probe, ProbeAck
 from meshflow.protocol.wire import PROTOCOL_VERSION, ProtocolMismatch, encode_message
 from meshflow.testing.lab.nodes import free_port
-from tests.network.loopback import HASTY, KEY, OTHER_KEY, SETTINGS, Loopback, descriptor_count, node_id
+from tests.descriptors import baseline_descriptor_count, descriptor_count
+from tests.network.loopback import HASTY, KEY, OTHER_KEY, SETTINGS, Loopback, node_id
 from tests.patience import PATIENCE_S, promised
 
 _STRANGER = node_id(0xBAD)
@@ -72,7 +73,7 @@ def test_peer_restarted_at_same_address_is_reachable_and_gets_no_stale_messages(
     node = loopback.node()
     peer = loopback.node(bind=f"tcp://127.0.0.1:{free_port()}")
     address = peer.address
-    before = descriptor_count()
+    before = baseline_descriptor_count()
     for life in range(20):
         node.introduce(peer.me, address)
         peer.introduce(node.me, node.address)
@@ -166,7 +167,7 @@ def test_peer_with_only_public_mesh_key_is_refused(loopback: Loopback, client_ke
 
 def test_garbage_and_silence_on_the_port_do_not_disturb_the_node(loopback: Loopback) -> None:
     node = loopback.node(settings=HASTY)
-    before = descriptor_count()
+    before = baseline_descriptor_count()
     rng = random.Random(1)
     connections = [tcp(node) for _ in range(30)]
     for number, connection in enumerate(connections):

@@ -12,7 +12,8 @@ from meshflow.network.problems import ConnectionLost, WrongKey
 from meshflow.network.transport import Transport
 from meshflow.protocol.client_messages import AskStatus
 from meshflow.protocol.messages import Demand, Probe
-from tests.network.loopback import KEY, OTHER_KEY, SETTINGS, Loopback, descriptor_count, node_id
+from tests.descriptors import descriptor_count
+from tests.network.loopback import KEY, OTHER_KEY, SETTINGS, Loopback, node_id
 from tests.patience import promised
 
 _BOTH = (KEY, OTHER_KEY)

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from meshflow.pickling.file_pool import MIN_BYTES, FilePool
+from tests.descriptors import baseline_descriptor_count, descriptor_count
 
 SIZE = 2 * MIN_BYTES
 
@@ -112,13 +113,13 @@ def test_file_is_read_only_unless_ownership_is_transferred(files: FilePool) -> N
 
 def test_pool_size_is_bounded() -> None:
     files = FilePool(3 * SIZE)
-    before = len(os.listdir("/proc/self/fd"))
+    before = baseline_descriptor_count()
     held = [fill(files, b"a") for _ in range(5)]
     assert len(files) == 3
     for each in held:
         os.close(each)
     files.clear()
-    assert len(os.listdir("/proc/self/fd")) == before
+    assert descriptor_count() == before
 
 
 def test_files_that_others_have_stay_and_few_others_do() -> None:

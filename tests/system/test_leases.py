@@ -17,6 +17,7 @@ from meshflow.core.caller.caller import Caller
 from meshflow.core.caller.lease_supply import LeaseSupply
 from meshflow.protocol.records import State
 from meshflow.session.connection.call_results import CallFailed
+from tests.descriptors import baseline_descriptor_count, descriptor_count
 from tests.skips import STRESS
 from tests.system.real_mesh import PATIENCE_S, RealMesh, eventually, finish, is_running
 
@@ -256,13 +257,13 @@ def test_arguments_over_message_limit_work_on_same_host(client: Client) -> None:
 @STRESS
 def test_thousands_of_arrays_may_be_held_at_once(client: Client) -> None:
     """More than a program may have descriptors."""
-    before = len(os.listdir("/proc/self/fd"))
+    before = baseline_descriptor_count()
     arrays = client.gather(client.map(lambda number: numpy.full(12_800, number, "f8"), range(2000)))
     assert [float(array[-1]) for array in arrays] == list(map(float, range(2000)))
     echoed = client.gather(client.map(lambda array: array, arrays))
     assert all((one == other).all() for one, other in zip(arrays, echoed, strict=True))
     del arrays, echoed
-    eventually(lambda: len(os.listdir("/proc/self/fd")) <= before + 20, "descriptors are let go of")
+    eventually(lambda: descriptor_count() <= before + 20, "descriptors are let go of")
 
 
 def change_and_die_once(array: Any, path: str) -> float:

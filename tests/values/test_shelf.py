@@ -13,6 +13,7 @@ from meshflow.ids import RunId
 from meshflow.system.memory_file import MemoryFile, write_memory_file
 from meshflow.values import shelf as module
 from meshflow.values.shelf import Shelf
+from tests.descriptors import baseline_descriptor_count, descriptor_count
 
 RUN, OTHER = RunId("run/a"), RunId("run/b")
 SIZE = 100_000
@@ -94,7 +95,7 @@ def test_idle_copy_is_dropped_instead_of_spilled_but_used_copy_is_kept(bench: Be
 
 def test_dropped_values_free_memory_and_disk_space(bench: Bench, tmp_path: Path) -> None:
     gc.collect()
-    before = len(os.listdir("/proc/self/fd"))
+    before = baseline_descriptor_count()
     for number in range(4):
         bench.shelf.put(RUN, f"{number}", value(number))
     bench.shelf.put(OTHER, "other", value(9))
@@ -104,7 +105,7 @@ def test_dropped_values_free_memory_and_disk_space(bench: Bench, tmp_path: Path)
     bench.shelf.drop(RUN, ())
     assert bench.numbers("1", "2", "3", "other") == [None, None, None, 9]
     assert bench.shelf.memory_bytes == SIZE
-    assert len(os.listdir("/proc/self/fd")) == before + 2  # That value, and the file on disk that takes the next.
+    assert descriptor_count() == before + 2  # That value, and the file on disk that takes the next.
     assert not os.listdir(tmp_path)
 
 

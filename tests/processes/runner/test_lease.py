@@ -20,6 +20,7 @@ from meshflow.processes.runner.calls import Callees, NotThere, serve
 from meshflow.session.connection.lease_socket import Answer, LeaseSocket
 from meshflow.system import packet_queue
 from meshflow.system.memory_file import MemoryFile
+from tests.descriptors import baseline_descriptor_count, descriptor_count
 from tests.patience import PATIENCE_S
 
 T = TypeVar("T")
@@ -229,7 +230,7 @@ def test_lease_refuses_client_of_another_user(client: Client, monkeypatch: pytes
 
 
 def test_ended_lease_leaks_no_descriptors(client: Client) -> None:
-    before = len(os.listdir("/proc/self/fd"))
+    before = baseline_descriptor_count()
     client.admit()
     client.feed(1, reversed_copy, (bytearray(100_000),))
     assert len(client.heard(1)) == 1
@@ -237,7 +238,7 @@ def test_ended_lease_leaks_no_descriptors(client: Client) -> None:
     client.lease_socket.hang_up(LEASE)
     client.until(lambda: client.heard(0) is not None and client.gone)
     client.lease_socket.disconnect(LEASE)
-    client.until(lambda: len(os.listdir("/proc/self/fd")) == before)
+    client.until(lambda: descriptor_count() == before)
 
 
 def reversed_copy(value: bytearray) -> bytearray:

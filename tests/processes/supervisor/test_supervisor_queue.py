@@ -17,6 +17,7 @@ from meshflow.system import packet_queue
 from meshflow.system.packet_queue import JobQueue
 from meshflow.tasks.bash_task import BashTask
 from meshflow.tasks.python_task import PythonTask
+from tests.descriptors import baseline_descriptor_count, descriptor_count
 from tests.processes.queueing import held, hold, let_go, pids_of, stop, tell
 from tests.processes.supervisor_bench import SupervisorBench, data_of
 
@@ -293,13 +294,13 @@ def test_jobs_with_large_inputs_can_be_queued_and_recalled(single: SupervisorBen
 
     holder = held(single)
     attempts = [single.start(measure, inputs=[("a", None, {"blob": LARGE})]) for _ in range(8)]
-    before = len(os.listdir("/proc/self/fd"))
+    before = baseline_descriptor_count()
 
     assert single.supervisor.recall(attempts[:4]) == attempts[:4]
 
     let_go(single, holder)
     assert [data_of(single.end(attempt)) for attempt in attempts[4:]] == [{"is same": True}] * 4
-    assert len(os.listdir("/proc/self/fd")) == before
+    assert descriptor_count() == before
 
 
 # --- tasks that wear out their process ---

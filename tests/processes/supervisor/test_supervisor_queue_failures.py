@@ -20,6 +20,7 @@ from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import GetField
 from meshflow.system import linux
+from tests.descriptors import baseline_descriptor_count, descriptor_count
 from tests.processes.queueing import held, hold, let_go, pids_of, stop, tell, turn
 from tests.processes.supervisor_bench import PATIENCE_S, SupervisorBench, data_of
 
@@ -364,7 +365,7 @@ def test_many_tasks_and_crashes_leave_no_descriptor_behind(make_bench: MakeBench
         return are_ready and not any(capture.is_open for capture in pool._orphan_output)
 
     bench.until_seen(is_at_rest)
-    before = len(os.listdir("/proc/self/fd"))
+    before = baseline_descriptor_count()
     attempts = []
     for number in range(500):
 
@@ -383,7 +384,7 @@ def test_many_tasks_and_crashes_leave_no_descriptor_behind(make_bench: MakeBench
     assert bench.still_works()
     bench.files.clear()
     bench.until_seen(is_at_rest)
-    assert len(os.listdir("/proc/self/fd")) <= before
+    assert descriptor_count() <= before
 
 
 def test_the_node_is_never_blocked_by_a_process_that_takes_nothing(
