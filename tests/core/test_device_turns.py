@@ -18,8 +18,8 @@ def after(*durations_s: float) -> DeviceTurns:
     turns = DeviceTurns()
     now = 0.0
     for took_s in durations_s:
+        turns.job_began(TENANT, ("a",), OWN, now)
         now += took_s
-        turns.job_began(TENANT, ("a",), OWN)
         turns.note_duration(("a",), took_s, now)
         turns.job_left(("a",), now)
     return turns
@@ -43,6 +43,25 @@ def test_a_gpu_is_kept_for_a_bounded_time(durations_s: tuple[float, ...], has_wo
     want = Want("gpus=1", 2, run_count=2, runs=(OWN,) if has_work else ())
     kept = after(*durations_s).kept([DeviceWant(ANN, GPU, want)], ("a",), sum(durations_s))
     assert [each.until for each in kept] == pytest.approx(until)
+
+
+@pytest.mark.parametrize(
+    ("pause_s", "rival", "idle_s"),
+    [
+        pytest.param(0.4, "other/1", 0.8, id="twice the pause"),
+        pytest.param(1.5, "other/1", 2.0, id="at most the cost"),
+        pytest.param(2.5, "other/1", 0.2, id="loading again is quicker"),
+        pytest.param(0.4, "own/1", 0.2, id="its next job may need the waiting one"),
+    ],
+)
+def test_a_gpu_is_kept_for_the_usual_pause_of_its_run(pause_s, rival, idle_s):
+    turns = after(3.0, 1.0)
+    turns.note_waiting(TENANT, 4.0 + pause_s)
+    turns.job_began(TENANT, ("a",), OWN, 7.0)
+    turns.job_left(("a",), 8.0)
+    want = Want("cpus=2 gpus=1", 1, run_count=1, runs=(WaitingRun(RunId(rival), "ann", 0),))
+    (kept,) = turns.kept([DeviceWant(ANN, Needs(cpus=2, gpus=1), want)], ("a",), 8.0)
+    assert kept.until == pytest.approx(8.0 + idle_s)
 
 
 def test_a_job_gets_the_gpu_of_its_process_and_spares_a_loaded_model() -> None:

@@ -1,6 +1,7 @@
 """How often models are loaded when runs share GPUs, and how long other runs wait for that."""
 
 from dataclasses import replace
+from itertools import pairwise
 
 import pytest
 
@@ -84,6 +85,30 @@ def test_a_run_keeps_its_gpu_between_tasks_that_depend_on_each_other() -> None:
         dag = define(name, dict.fromkeys(steps, BATCH), edges, dict.fromkeys(steps, Options(needs=GPU)))
         cluster.submit(workflow(name, [dag]), [dag])
     assert finish(cluster) == 2
+
+
+def alternating(cluster: Cluster, name: str, between: Program) -> None:
+    """Submit a chain in which every second task needs the GPU."""
+    steps = [f"{name}{at}" for at in range(30)]
+    programs = dict.fromkeys(steps[0::2], BATCH) | dict.fromkeys(steps[1::2], between)
+    options = dict.fromkeys(steps[0::2], Options(needs=GPU))
+    dag = define(name, programs, [*pairwise(steps)], options)
+    cluster.submit(workflow(name, [dag]), [dag])
+
+
+@pytest.mark.parametrize("others", [0, 2])
+def test_a_run_keeps_its_gpu_during_pauses_that_are_shorter_than_a_load(others: int) -> None:
+    cluster = mesh(others=others)
+    for name in "ab":
+        alternating(cluster, name, Program(0.3))
+    assert finish(cluster) <= 4
+
+
+def test_no_gpu_is_idle_during_pauses_that_are_longer_than_a_load() -> None:
+    cluster = mesh()
+    for name in "ab":
+        alternating(cluster, name, Program(3.0))
+    assert finish(cluster) == 30
 
 
 @pytest.mark.parametrize("others", [0, 4])

@@ -176,6 +176,8 @@ class Bookings:
         for want in wants:
             needs = read_needs(want.needs)
             self._wants[owner, needs] = _Want(owner, want, needs, want.count, now - want.waited_s, now + _WANT_S)
+            for waiting in want.runs if needs.gpus else ():
+                self._turns.note_waiting(Tenant.of(waiting.run, needs), now)
         counts = {read_needs(want.needs): want.count for want in wants if want.precedence >= 0}
         for (of, needs), booked in self._booked.items():
             if of == owner:
@@ -233,7 +235,7 @@ class Bookings:
         devices = self._turns.choose(tenant, free, kept, now)
         if asked is None and want is not None and want.want.run_count:
             asked = WaitingRun(run, want.want.user, want.want.priority)
-        self._turns.job_began(tenant, devices, asked)
+        self._turns.job_began(tenant, devices, asked, now)
         return devices
 
     @property

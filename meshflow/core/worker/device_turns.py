@@ -8,7 +8,8 @@ what is prepared only once, such as a fork server or an environment.
 Invariants:
 1. While others wait, devices are kept for at most `_TURN_COSTS` times the cost, and for at most `_MAX_TURN_S`. Both
    count from the start of the turn. Only those who have about as many devices of this node may wait longer.
-2. A kept device is idle for no longer than the cost, and for a fraction of it if no job of its run waits.
+2. A kept device is idle for no longer than the cost. If no job of its run waits or is expected, it is idle for a
+   fraction of the cost.
 3. No device is kept against a higher priority of the same user, or for a process that is cheap to replace.
 """
 
@@ -36,8 +37,11 @@ _LINGER_SHARE = 0.1
 
 _MAX_LINGER_S = 1.0
 
+_LINGER_PAUSES = 2
+"""A process waits for this many times the latest pause between two of its jobs, because pauses vary."""
+
 _MAX_TENANTS = 256
-"""The number of tenants whose shortest jobs are remembered."""
+"""The number of tenants whose shortest jobs and pauses are remembered."""
 
 Devices = tuple[str, ...]
 
@@ -93,6 +97,16 @@ class DeviceTurns:
         self._turns: dict[Devices, _Turn] = {}
         self._shortest_s: Recent[Tenant, float] = Recent(_MAX_TENANTS)
         """Among the jobs that were not the first of a turn."""
+        self._paused_since: Recent[Tenant, float] = Recent(_MAX_TENANTS)
+        """The end of the last job of each tenant that has had no work since."""
+        self._pause_s: Recent[Tenant, float] = Recent(_MAX_TENANTS)
+        """The latest time from the end of a job until another one was ready."""
+
+    def note_waiting(self, tenant: Tenant, now: float) -> None:
+        """A job of this tenant is ready."""
+        if tenant in self._paused_since:
+            self._pause_s.note(tenant, now - self._paused_since.get(tenant, now))
+            self._paused_since.drop(tenant)
 
     def choose(self, tenant: Tenant, free: Sequence[str], kept: Container[str], now: float) -> Devices:
         """The devices for a job, from the `free` ones: those of its process, or those whose loss costs least."""
@@ -105,8 +119,9 @@ class DeviceTurns:
         chosen = sorted(free, key=lambda device: (device in kept, losses.get(device, 0.0)))[: tenant.needs.gpus]
         return tuple([device for device in free if device in chosen])
 
-    def job_began(self, tenant: Tenant, devices: Devices, waiting: WaitingRun | None) -> None:
+    def job_began(self, tenant: Tenant, devices: Devices, waiting: WaitingRun | None, now: float) -> None:
         """A job has got these devices. `waiting` is None if its owner cannot be asked for a job of a certain run."""
+        self.note_waiting(tenant, now)
         turn = self._turns.get(devices)
         if turn is None or turn.tenant != tenant:
             self._turns = {
@@ -119,7 +134,9 @@ class DeviceTurns:
 
     def job_left(self, devices: Devices, now: float) -> None:
         """The job with these devices has ended, or was returned."""
-        self._turns[devices].idle_since = now
+        turn = self._turns[devices]
+        turn.idle_since = now
+        self._paused_since.note(turn.tenant, now)
 
     def note_duration(self, devices: Devices, took_s: float, now: float) -> None:
         """The job with these devices has just ended, after this time in its process."""
@@ -140,13 +157,23 @@ class DeviceTurns:
             wanted_by, waiting = _next_job(turn.tenant, wants) or (None, turn.last)
             if any(_is_outranked(waiting, each.want) for each in wants):
                 continue
-            idle_s = cost_s if wanted_by else min(_LINGER_SHARE * cost_s, _MAX_LINGER_S)
+            idle_s = cost_s if wanted_by else self._linger_s(turn.tenant, cost_s, wants)
             until = turn.idle_since + idle_s
             if not self._is_shared_evenly(turn.tenant, wants):
                 until = min(until, turn.began_at + self._length_s(turn))
             if now < until:
                 found.append(KeptDevices(devices, until, wanted_by, waiting))
         return found
+
+    def _linger_s(self, tenant: Tenant, cost_s: float, wants: Sequence[DeviceWant]) -> float:
+        """For how long a process waits for a job that is not ready yet. If other jobs of the same workflow run or
+        client wait for devices, that job may depend on them."""
+        least_s = min(_LINGER_SHARE * cost_s, _MAX_LINGER_S)
+        pause_s = self._pause_s.get(tenant, math.inf)
+        waiting_runs = (workflow_of(waiting.run) for each in wants for waiting in each.want.runs)
+        if pause_s >= cost_s or tenant.workflow_run in waiting_runs:
+            return least_s
+        return max(least_s, min(_LINGER_PAUSES * pause_s, cost_s))
 
     def _cost_s(self, turn: _Turn) -> float:
         """Until a second job shows otherwise, all of the first one counts as preparation. One process of a tenant is
