@@ -84,7 +84,7 @@ class ModuleTracker:
         """The states when the running task has deferred its first path."""
         self._unobserved_caches: dict[int, Any] = {}
         self._caches = FilledCaches()
-        self._composed: dict[object, list[str]] = {}
+        self._possible_paths: dict[object, list[str]] = {}
         """The texts that may name files of the running task, although they are not in the code of its loaders."""
         self._retaining_count = 0
         self.active = importer.active
@@ -213,15 +213,22 @@ class ModuleTracker:
             from meshflow.dependencies import setting_values  # Few tasks need them.
             from meshflow.dependencies.composed_paths import composed_files
 
-            name, state = self._retained_states[key]
-            file = file_of(sys.modules.get(name))
-            read = [each for each, stack in stacks.items() if state.caches_in(stack) or _runs_file(stack, file)]
-            settings = [*_paths_of(read), *setting_values.named_by(values, _paths_of([*stacks, *self.loaded.sources]))]
+            settings = setting_values.texts_of(self._possible_settings(key, values, stacks))
             found = composed_files(values, only_absolute=only_absolute)
-            found += setting_values.used_files(values, setting_values.texts_of(settings), only_absolute=only_absolute)
-            self._composed.setdefault(key, []).extend(found)
+            found += setting_values.used_files(values, settings, only_absolute=only_absolute)
+            self._possible_paths.setdefault(key, []).extend(found)
             files += found
         return files
+
+    def _possible_settings(self, key: object, values: list[object], stacks: Stacks) -> list[str]:
+        """The files that a loader or its module has read, and the other files of the task that its values name."""
+        from meshflow.dependencies import setting_values  # Few tasks need it.
+
+        name, state = self._retained_states[key]
+        file = file_of(sys.modules.get(name))
+        read = [each for each, stack in stacks.items() if state.caches_in(stack) or _runs_file(stack, file)]
+        named = setting_values.named_by(values, _paths_of([*stacks, *self.loaded.sources]))
+        return [*_paths_of(read), *named]
 
     def read_step_settings(self, inputs: Iterable[str]) -> None:
         """The function of a step has ended, and these files still exist. Some may name those that it has loaded."""
@@ -229,7 +236,7 @@ class ModuleTracker:
             from meshflow.dependencies import setting_values  # Few tasks need it.
 
             settings = setting_values.texts_of(setting_values.named_by(values, inputs))
-            self._composed.setdefault(key, []).extend(setting_values.used_values(values, settings))
+            self._possible_paths.setdefault(key, []).extend(setting_values.used_values(values, settings))
 
     def _loaders(self) -> Iterator[tuple[object, list[object]]]:
         """The cached functions and variables that the running task has filled, each with the key of its state."""
@@ -244,7 +251,7 @@ class ModuleTracker:
         is_retaining = False
         for key, (name, state) in self._retained_states.items():
             since_deferral = self._before_deferral.pop(key, state)
-            composed = self._composed.pop(key, [])
+            composed = self._possible_paths.pop(key, [])
             filled = state.take_filled()
             self._caches.add(filled)
             for function in filled if task.inputs else ():

@@ -23,6 +23,7 @@ from meshflow.errors import UsageError
 from meshflow.system import lookup_watch
 
 _MAX_VALUES = 500
+"""Each value is looked up as a path, which must stay quick beside the load of a model."""
 _MAX_FILES = 20
 """More files are a list of data."""
 

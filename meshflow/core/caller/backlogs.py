@@ -13,6 +13,7 @@ from meshflow.core.dispatch.dispatch import Dispatcher
 
 _MAX_SOURCES = 8
 _MAX_TOTALS = 4
+"""The number of consuming functions for which a producer remembers a call. Each lambda of a loop may have new code."""
 
 
 def sources_of(call: Call, producers: Iterable[Call]) -> tuple[Function, ...]:
@@ -52,8 +53,10 @@ class Backlogs:
             if line is None or not line.waiting:
                 del self.consumers[producer]
                 del self._latest[producer]
-            elif not line.waiting[0].is_awaited and self._is_full(producer, slots):
-                self.paused[producer] = None
+            elif not line.waiting[0].is_awaited:
+                self._prune(producer)
+                if self._is_full(producer, slots):
+                    self.paused[producer] = None
         return [each for each in before | self.paused if (each in before) != (each in self.paused) and each in lines]
 
     def room(self, line: CallQueue, slots: int) -> int:
@@ -75,15 +78,18 @@ class Backlogs:
                 return True
         return False
 
-    def _backlogs_of(self, producer: Function) -> list[tuple[Call, int]]:
-        """The first call and the length of each."""
-        lines = {function: line for function, line in self.consumers[producer].items() if line.waiting}
-        self.consumers[producer] = lines
-        backlogs = [(line.waiting[0], len(line.waiting)) for line in lines.values()]
+    def _prune(self, producer: Function) -> None:
+        """Forget its empty lines, and its oldest calls."""
+        lines = self.consumers[producer]
+        self.consumers[producer] = {function: line for function, line in lines.items() if line.waiting}
         latest = self._latest[producer]
         for digest in [*latest][:-_MAX_TOTALS]:
             del latest[digest]
-        for digest, call in latest.items():
+
+    def _backlogs_of(self, producer: Function) -> list[tuple[Call, int]]:
+        """The first call and the length of each, after `_prune`."""
+        backlogs = [(line.waiting[0], len(line.waiting)) for line in self.consumers[producer].values()]
+        for digest, call in self._latest[producer].items():
             if digest != producer.digest and (total := call.total) is not None:
                 backlogs.append((call, total.waiting_count))
         return backlogs
