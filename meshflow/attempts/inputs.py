@@ -6,7 +6,9 @@ from contextlib import suppress
 from typing import Any
 
 from meshflow.attempts.attempt import AttemptEnd
+from meshflow.core.backlog_limits import BACKLOG_BYTES
 from meshflow.errors import PickleFailed
+from meshflow.models import task_notes
 from meshflow.models.job_needs import RowNeeds
 from meshflow.models.task_data import (
     RETURNED,
@@ -23,7 +25,7 @@ from meshflow.protocol.graph import AFTER_FILES_SLOT
 from meshflow.protocol.job_adapter import write_row_needs
 from meshflow.protocol.jobs import InstanceJob, SingleJob, TaskJob
 from meshflow.protocol.keys import value_key
-from meshflow.protocol.outcomes import Cause, Outcome
+from meshflow.protocol.outcomes import Cause, Note, Outcome, Topic
 from meshflow.protocol.records import State, TaskEnded, Value
 from meshflow.protocol.structs import replace
 from meshflow.system.memory_file import MemoryFile
@@ -94,6 +96,7 @@ def split_of(task: Mappable, job: TaskJob, files: dict[str, MemoryFile]) -> tupl
         split = task._split(input_of(job, job.name, files), counts, numbers)
     except RowsUnknown:
         return AttemptEnd(State.QUEUED, Outcome(Cause.DECLINED), b"", None, links={}), None
+    _note_unpipelined(task, job)
     needs = RowNeeds(f"task {task.name!r}", task.job_options.timeout, task.job_need_functions)
     lines = write_row_needs([needs.of(*row) for row in split.rows]) if task.job_need_functions else ""
     result = empty_map_result()
@@ -111,6 +114,14 @@ def split_of(task: Mappable, job: TaskJob, files: dict[str, MemoryFile]) -> tupl
     if split.results:
         ended = replace(ended, kept=tuple(_ends_with(split.results)))
     return replace(ended, labels=labels, inputs=inputs, needs=lines, links=split.links), split
+
+
+def _note_unpipelined(task: Mappable, job: TaskJob) -> None:
+    """Add a note for each map that would have paused if this one had followed it."""
+    for parent in task.unaligned_parents:
+        items = (each for each in job.inputs if each.is_item and each.task.rpartition("[")[0] == parent)
+        if sum(each.value.size_bytes for each in items) >= BACKLOG_BYTES:
+            task_notes.add(Note(Topic.NOT_PIPELINED, f"{parent!r} before {task.name!r}"))
 
 
 def _ends_with(results: Sequence[object]) -> Iterator[TaskEnded]:

@@ -115,6 +115,7 @@ _NOTE_STARTS = {
     Topic.LOADED_AGAIN: "note: cached functions have loaded changed files again: ",
     Topic.LOADED_PER_FOLDER: "note: cached functions have loaded again in each working folder: ",
     Topic.OLD_VALUES: "note: variables may have kept old values from changed files: ",
+    Topic.NOT_PIPELINED: "note: all large results of a map have waited for the next map: ",
 }
 _ANY_NOTE_START = tuple(_NOTE_STARTS.values())
 _TOPICS_BY_STEP = (

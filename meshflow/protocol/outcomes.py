@@ -193,6 +193,7 @@ class Topic(Enum):
     LOADED_AGAIN = "loaded_again"
     LOADED_PER_FOLDER = "loaded_per_folder"
     OLD_VALUES = "old_values"
+    NOT_PIPELINED = "not_pipelined"
     PACKAGES = "packages"
     """From an owner: the packages of a node differ from the submitter's."""
     HOSTS = "hosts"

@@ -80,6 +80,11 @@ class Mappable(WiredTask):
         return tuple(parent for parent in self._splits or () if parent not in inside)
 
     @property
+    def unaligned_parents(self) -> list[str]:
+        """The tasks whose whole lists it awaits, because their rows do not match its own (`call_arguments.py`)."""
+        return [each.task for each in self._lists if type(each) is PartOf and not each.path]
+
+    @property
     def _slice_size(self) -> int | None:
         """The number of rows that each instance gets as a slice; None: it gets the elements of one row."""
         return None

@@ -7,8 +7,11 @@ import pytest
 
 import meshflow
 from meshflow import RunFailed, ShellTask, task, workflow
+from meshflow.attempts import inputs
 from meshflow.errors import StopTask, UsageError
 from meshflow.models import Action
+from meshflow.protocol.outcome_adapter import read_outcome
+from meshflow.protocol.outcomes import Topic
 from meshflow.session.runs.return_values import final_results
 from meshflow.tasks import call_wiring, mapping
 from meshflow.volumes import Volume
@@ -389,6 +392,23 @@ def test_skip_failed_leaves_out_the_slice_and_keeps_the_others_paired(run_of):
 def test_skip_failed_before_the_slices_leaves_out_single_rows(run_of):
     inverse = task(skip_failed=True)(lambda number: 12 // number)
     assert run_of(lambda: double.map(inverse.map(ROWS))).result("double") == [24, 12, 8, 6]
+
+
+@pytest.mark.parametrize(
+    ("options", "size_bytes", "details"),
+    [
+        ({"skip_failed": True}, 1000, ["'decode' before 'predict'"]),
+        ({"skip_failed": True}, 1, []),
+        ({}, 1000, []),
+    ],
+)
+def test_a_note_names_large_results_that_all_wait_for_slices(run_of, mesh, monkeypatch, options, size_bytes, details):
+    monkeypatch.setattr(inputs, "BACKLOG_BYTES", 4000)
+    decode = task(lambda number: bytes(size_bytes), name="decode", **options)
+    predict = task(lambda batch: [*map(len, batch)], name="predict", batch_size=2)
+    assert run_of(lambda: predict.map(decode.map(ROWS))).result() == [size_bytes] * 5
+    notes = [note for each in mesh.ended for note in read_outcome(each.report).notes]
+    assert [note.detail for note in notes if note.topic is Topic.NOT_PIPELINED] == details
 
 
 @pytest.mark.parametrize("pair", [add.options(batch_size=3), task(lambda left, right: 0)])

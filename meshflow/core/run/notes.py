@@ -235,6 +235,10 @@ WORDINGS = {
         "variables may have kept old values from changed files: ",
         "new processes get the new ones; to get them everywhere, load in a function with @functools.cache",
     ),
+    Topic.NOT_PIPELINED: Wording(
+        "all large results of a map have waited for the next map: ",
+        "to limit memory, give both the same batch_size, or catch errors and return None instead of using skip_failed",
+    ),
     Topic.OLD_VERSIONS: Wording("replaced files take room in ", "meshflow gc --old-files FOLDER removes them"),
 }
 """In the order in which the sentences are shown."""
