@@ -118,7 +118,7 @@ def split_of(task: Mappable, job: TaskJob, files: dict[str, MemoryFile]) -> tupl
 
 def _note_unpipelined(task: Mappable, job: TaskJob) -> None:
     """Add a note for each map that would have paused if this one had followed it."""
-    for parent in task.unaligned_parents:
+    for parent in task._unaligned_parents:
         items = (each for each in job.inputs if each.is_item and each.task.rpartition("[")[0] == parent)
         if sum(each.value.size_bytes for each in items) >= BACKLOG_BYTES:
             task_notes.add(Note(Topic.NOT_PIPELINED, f"{parent!r} before {task.name!r}"))

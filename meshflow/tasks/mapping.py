@@ -80,7 +80,7 @@ class Mappable(WiredTask):
         return tuple(parent for parent in self._splits or () if parent not in inside)
 
     @property
-    def unaligned_parents(self) -> list[str]:
+    def _unaligned_parents(self) -> list[str]:
         """The tasks whose whole lists it awaits, because their rows do not match its own (`call_arguments.py`)."""
         return [each.task for each in self._lists if type(each) is PartOf and not each.path]
 
