@@ -14,6 +14,7 @@ from dataclasses import dataclass
 import pytest
 
 from meshflow.testing.lab.hosts import unavailable_reason
+from meshflow.testing.lab.ssh import find_sshd
 from tests.patience import IS_STRESS
 
 REMEDIES = {
@@ -79,6 +80,13 @@ def need_lab() -> None:
     """Skips the test if hosts cannot have namespaces here."""
     if reason := unavailable_reason():
         pytest.skip(needs("namespaces", reason))
+
+
+def need_ssh_lab() -> None:
+    """Skip the test if there can be no hosts that log in to each other."""
+    need_lab()
+    if find_sshd() is None:
+        pytest.skip(needs("sshd"))
 
 
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason=needs("root"))

@@ -12,6 +12,7 @@ from meshflow.client.client import Client
 from meshflow.testing.lab.hosts import Host, Lab
 from tests.forking.plugin import forking
 from tests.skips import need_lab
+from tests.system.far import FarLab, far_lab
 from tests.system.network import ADDRESSES, hosts, three_hosts
 from tests.system.real_mesh import RealMesh, running
 
@@ -40,6 +41,13 @@ def lab(tmp_path: Path) -> Iterator[Lab]:
     """A lab without hosts. All of them see `tmp_path`."""
     need_lab()
     with Lab(tmp_path / "lab") as made:
+        yield made
+
+
+@pytest.fixture
+def far(tmp_path: Path) -> Iterator[FarLab]:
+    """The host `lab1` and a far `laptop`, with ssh and without a mesh. Both see `tmp_path`."""
+    with far_lab(tmp_path / "lab") as made:
         yield made
 
 

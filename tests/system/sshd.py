@@ -16,11 +16,10 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from meshflow.testing.lab import hosts as lab_hosts
+from meshflow.testing.lab.ssh import SshKeys, find_sshd
 from tests.patience import PATIENCE_S
-from tests.skips import need_lab, needs
+from tests.skips import need_ssh_lab
 from tests.system.real_mesh import eventually, is_running
 
 ADDRESSES = {"lab1": "10.213.77.1", "lab2": "10.213.77.2", "lab3": "10.213.77.3", "laptop": "10.213.80.2"}
@@ -38,11 +37,7 @@ _USUAL_CABLES = (
     f"lab1 addr add {GATE}/24 dev plaptop",
 )
 _SERVER = """
-HostKey {keys}/host
-AuthorizedKeysFile {keys}/user.pub
-Banner {keys}/banner
-PidFile none
-StrictModes no
+Banner {root}/banner
 PermitRootLogin yes
 AllowTcpForwarding {forwarding}
 SetEnv TMPDIR={folder}/tmp
@@ -59,8 +54,6 @@ Host closed
     HostName {lab2}
     Port 23
 Host *
-    IdentityFile {keys}/user
-    GlobalKnownHostsFile {keys}/known
     RequestTTY force
 """
 _BOOT = """
@@ -73,20 +66,17 @@ exec "$3" -c 'import signal, sys; signal.signal(signal.SIGCHLD, signal.SIG_IGN);
 """
 
 
-def _sshd() -> str | None:
-    return shutil.which("sshd", path=f"{os.environ['PATH']}:/usr/sbin")
-
-
 class Host:
     """One of the hosts."""
 
-    def __init__(self, machine: lab_hosts.Host, root: Path) -> None:
+    def __init__(self, machine: lab_hosts.Host, root: Path, keys: SshKeys) -> None:
         self.machine, self.name = machine, (name := machine.name)
         self.folder = root / name
         self.home = root / "homes" / ("shared home" if name in ("lab2", "lab3") else name)
         for folder in (self.folder / "tmp", self.home / ".ssh", self.home / ".config/fish"):
             folder.mkdir(0o700, parents=True, exist_ok=True)
         shells = {"root": "/bin/bash", "guest": "/bin/sh"} | {each: shutil.which(each) for each in SHELLS}
+        forwarding = "yes" if name == "lab1" else "no"
         files = {
             "passwd": "".join(f"{user}:x:0:0::{self.home}:{shell}\n" for user, shell in shells.items())
             + "sshd:x:100:65534::/run/sshd:/bin/false\n",
@@ -94,17 +84,17 @@ class Host:
             "hosts": "".join(
                 f"{address} {host}\n" for host, address in {"localhost": "127.0.0.1", **ADDRESSES}.items()
             ),
-            "sshd_config": _SERVER.format(keys=root, folder=self.folder, forwarding="yes" if name == "lab1" else "no"),
+            "sshd_config": keys.server_settings + _SERVER.format(root=root, folder=self.folder, forwarding=forwarding),
             "sshd.log": "",
         }
         for file, text in files.items():
             (self.folder / file).write_text(text)
-        (self.home / ".ssh/config").write_text(_CLIENT.format(keys=root, gate=GATE, **ADDRESSES))
+        (self.home / ".ssh/config").write_text(_CLIENT.format(gate=GATE, **ADDRESSES) + keys.client_settings)
         (self.home / ".ssh/config").chmod(0o600)
         for file in (".bashrc", ".bash_profile", ".cshrc", ".zshenv", ".config/fish/config.fish"):
             (self.home / file).write_text("printf 'Your quota is [1, 2]'\nsh -c 'echo Maintenance on Monday >&2'\n")
         apart = ["unshare", "--pid", "--fork", "--kill-child", "--mount-proc"]
-        boot = ["sh", "-c", _BOOT, "sh", str(self.folder), str(_sshd()), sys.executable]
+        boot = ["sh", "-c", _BOOT, "sh", str(self.folder), str(find_sshd()), sys.executable]
         self.init = machine.start(*apart, *boot, stdin=subprocess.PIPE)
 
     def start(self, *command: str, **more: Any) -> "subprocess.Popen[str]":
@@ -155,19 +145,15 @@ class Host:
 def running_hosts(root: Path, cables: Sequence[str] = ()) -> Iterator[dict[str, Host]]:
     """The hosts by name; skips the test if there can be none. `cables` replace the laptop's cable: each is the name of
     a host, and then words for `ip` there, in which `{name}` stands for the network of a host."""
-    need_lab()
-    if not (_sshd() and shutil.which("ssh")):
-        pytest.skip(needs("sshd"))
-    for key in ("host", "user"):
-        subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", root / key], check=True)
-    (root / "known").write_text(f"* {(root / 'host.pub').read_text()}")
+    need_ssh_lab()
+    keys = SshKeys(root)
     (root / "banner").write_text("Authorized users only\n")
     with ExitStack() as stack:
         lab = stack.enter_context(lab_hosts.Lab(root / "lab"))
         networks = {name: lab.add_host(name).spaces.pid for name in ADDRESSES}
         for name, *words in (line.format(**networks).split() for line in cables or _USUAL_CABLES):
             lab.hosts[name].run("ip", *words)
-        hosts = {name: Host(machine, root) for name, machine in lab.hosts.items()}
+        hosts = {name: Host(machine, root, keys) for name, machine in lab.hosts.items()}
         for host in hosts.values():
             stack.enter_context(host.init)
         for host in hosts.values():

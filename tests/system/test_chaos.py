@@ -11,8 +11,7 @@ from pathlib import Path
 import pytest
 
 from meshflow.testing.chaos import sandbox
-from meshflow.testing.chaos.delay import HELD_S
-from meshflow.testing.chaos.faults import apply
+from meshflow.testing.chaos.faults import SLOW_LINE, apply
 from meshflow.testing.chaos.hosts import Host, Hosts, state_of
 from meshflow.testing.chaos.schedule import CELLS, HALF_BROKEN, REPLICA_CELLS, Fault
 from tests.patience import PATIENCE_S
@@ -129,7 +128,7 @@ def test_a_host_that_half_works_harms_nobody_else(shell: RealMesh, fault: Fault,
 
 _FREEZER = """
 import sys, pathlib
-from meshflow.testing.chaos.faults import apply
+from meshflow.testing.chaos.faults import SLOW_LINE, apply
 from meshflow.testing.chaos.hosts import Hosts
 from meshflow.testing.chaos.schedule import Fault
 with Hosts(pathlib.Path(sys.argv[1]), [("only", (), 0)], in_sandbox=True, has_real_disks=True) as hosts:
@@ -191,10 +190,10 @@ def test_latency_fault_delays_traffic_until_healed(tmp_path: Path) -> None:
             injury = apply(Fault.DELAY, [far], 1, lambda: None)
             assert injury.prove()[0]
             for here, there in ((hosts.store, far), (far, hosts.store)):
-                assert 2 * HELD_S[0] <= _send(here, there)
+                assert SLOW_LINE.round_trip_s <= _send(here, there)
             injury.heal()
             assert not injury.prove()[0], "a proof can fail"
-            eventually(lambda: _send(hosts.store, far) < 2 * HELD_S[0], "it is near again")
+            eventually(lambda: _send(hosts.store, far) < SLOW_LINE.round_trip_s, "it is near again")
         return 0
 
     assert sandbox.run_inside(measure) == 0

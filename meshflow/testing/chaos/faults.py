@@ -21,12 +21,13 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from meshflow.errors import StoreError
-from meshflow.testing.chaos.delay import HELD_S, Delay
 from meshflow.testing.chaos.hosts import Host, state_of
 from meshflow.testing.chaos.plans import DATA_FILE
 from meshflow.testing.chaos.schedule import NETWORK, Fault
 from meshflow.testing.chaos.steps import FOLDER_VARIABLE, read_notes
-from meshflow.testing.lab.hosts import BRIDGE, GIGABIT, INTERFACE, SWITCH, Direction
+from meshflow.testing.lab.hosts import GIGABIT, INTERFACE, SWITCH, Direction
+from meshflow.testing.lab.line_model import Quality
+from meshflow.testing.lab.lines import Line
 from meshflow.testing.lab.spaces import run
 
 _LOSS_PERCENT = 5
@@ -58,6 +59,9 @@ with socket.socket() as call:
     call.settimeout(0.1)
     call.connect_ex((sys.argv[1], 9))
 """
+
+SLOW_LINE = Quality(round_trip_s=0.2, jitter_s=0.1)
+"""As between continents, and at most a large part of the time limit of a probe."""
 
 _CLOSED_PORT = 9
 """The port of the discard service, which no host offers."""
@@ -276,16 +280,16 @@ def _throttle(host: Host, sending: str = _PIPE, receiving: str = GIGABIT) -> _Pa
 
 def _delay(host: Host, seed: int) -> _Pair:
     before_s = round_trip_s(host)
-    delay = Delay(host.cable, BRIDGE, seed)
+    line = Line(host.host, SLOW_LINE, seed)
 
     def prove() -> Proof:
         now_s = round_trip_s(host)
         text = (
             f"from the experiment to {host.name} and back: {1000 * before_s:.1f} ms before, {1000 * now_s:.1f} ms now"
         )
-        return before_s < 2 * HELD_S[0] <= now_s < math.inf, text
+        return before_s < SLOW_LINE.round_trip_s <= now_s < math.inf, text
 
-    return prove, delay.close
+    return prove, line.close
 
 
 def round_trip_s(host: Host) -> float:

@@ -46,6 +46,10 @@ _PROGRAMS = ("ip", "tc", "mount", "unshare", "nsenter", "hostname")
 _FOLDERS = ("home", "run", "state", "tmp")
 _TMP = Path("/tmp")
 _TABLE = "inet meshflow_lab"
+_LOCAL_NAMES = "127.0.0.1 localhost\n::1 localhost\n"
+
+_SPARE_NUMBERS = range(253, 128, -1)
+"""The last numbers of the addresses that `Lab.readdress` gives out."""
 
 _FORMAT = 'mkfs.ext4 -q -m 0 "$1/image" $2; mount -o loop,discard "$1/image" "$1"; chmod 700 "$1"'
 """The image is in memory, below its own mount, so it goes with the lab."""
@@ -107,6 +111,12 @@ class Host:
         """`tmp` is what the host knows as `/tmp`."""
         self.cable = f"to{ip.rpartition('.')[2]}"
         """The interface at the switch that leads to this host."""
+        self.switch_port = self.cable
+        """The interface that is plugged into the switch: the cable, or the end of a `Line`."""
+        self.bridge = BRIDGE
+        """The switch, or the private network of a `Router`."""
+        self.gateway: str | None = None
+        """The address of its `Router`; None: it has none."""
         self.prefix = spaces.prefix if spaces else []
         """The beginning of a command that runs on this host."""
         self.python = sys.executable
@@ -123,21 +133,23 @@ class Host:
         """The entries of its `/tmp` that are those of the machine."""
         self.has_real_disk = False
         self._switch = switch.prefix if switch else []
+        self._is_connected = False
 
     # --- programs ---
 
     def start(self, *command: str | Path, **options: Any) -> "subprocess.Popen[Any]":
         """Start a program in the home folder. `options` are those of `Popen`."""
         words = [*self.prefix, *(("env", "-C", self.home) if "cwd" not in options else ()), *command]
-        usual: dict[str, Any] = {"cwd": "/", "env": self._variables(), "start_new_session": True}
+        usual: dict[str, Any] = {"cwd": "/", "env": self.variables(), "start_new_session": True}
         return subprocess.Popen(words, **usual | options)
 
     def run(self, *command: str | Path, text: str = "") -> str:
         """The output of a program that runs in the home folder, with `text` as its input."""
         words = map(str, ("env", "-C", "/", *self.prefix, "env", "-C", self.home, *command))
-        return run(*words, text=text, environment=self._variables())
+        return run(*words, text=text, environment=self.variables())
 
-    def _variables(self) -> dict[str, str]:
+    def variables(self) -> dict[str, str]:
+        """The whole environment of its programs."""
         return ({"PYTHONPATH": str(PACKAGE)} if self.python == sys.executable else {}) | self.environment
 
     def signal_all(self, number: signal.Signals) -> None:
@@ -206,7 +218,28 @@ class Host:
 
     def connect(self, *, is_on: bool) -> None:
         """Let the switch carry its packets, or lose them. Nobody is told: both ends still see their link."""
-        self._configure(f"ip link set {self.cable} {f'master {BRIDGE}' if is_on else 'nomaster'}", at_switch=True)
+        self.configure_switch(f"ip link set {self.switch_port} {f'master {self.bridge}' if is_on else 'nomaster'}")
+        self._is_connected = is_on
+
+    def reconnect(self, *, switch_port: str, bridge: str) -> None:
+        """Change how it is plugged in. If the switch has lost its packets, it still does."""
+        was_connected = self._is_connected
+        self.connect(is_on=False)
+        self.switch_port = switch_port
+        self.bridge = bridge
+        self.connect(is_on=was_connected)
+
+    @contextmanager
+    def asleep(self) -> Iterator[None]:
+        """In this block, its processes stand still and its packets are lost, as with a closed laptop. Its clocks go on.
+        `connect` cuts only the line."""
+        self.connect(is_on=False)
+        self.signal_all(signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            self.signal_all(signal.SIGCONT)
+            self.connect(is_on=True)
 
     def drop(self, *directions: Direction, percent: int = 100, only_new: bool = False, peer: str = "") -> None:
         """Make the host deaf (`input`) or mute (`output`), for a share of its packets; with no direction, neither. This
@@ -235,6 +268,17 @@ class Host:
         """Give it another address in place of the one that it has."""
         self._configure(f"ip -4 addr flush dev {INTERFACE}; ip addr add {ip}/24 dev {INTERFACE}")
         self.ip = ip
+        if self.gateway is not None:
+            self._configure(f"ip route replace default via {self.gateway}")
+
+    @property
+    def switch_prefix(self) -> list[str]:
+        """The beginning of a command that runs at the switch."""
+        return self._switch
+
+    def configure_switch(self, script: str) -> None:
+        """Run shell commands at the switch."""
+        self._configure(script, at_switch=True)
 
     def _configure(self, script: str, text: str = "", *, at_switch: bool = False) -> str:
         on_host = self._spaces.prefix
@@ -257,7 +301,8 @@ class Lab:
         self.hosts: dict[str, Host] = {}
         (self.folder / "hosts").mkdir(parents=True)
         self._names = self.folder / "hosts.txt"
-        self._names.write_text("127.0.0.1 localhost\n::1 localhost\n", "ascii")
+        self._names.write_text(_LOCAL_NAMES, "ascii")
+        self._spare_numbers = iter(_SPARE_NUMBERS)
         needed = (self.folder, PACKAGE, sys.prefix, sys.base_prefix, *_places_of_programs(), *shared)
         paths = [path for each in needed if _TMP in (path := Path(os.path.realpath(each))).parents and path.exists()]
         self._shared = sorted({path.relative_to(_TMP).parts[0] for path in paths})
@@ -309,6 +354,13 @@ class Lab:
         host.plug(is_in=True)
         host.limit()
         return host
+
+    def readdress(self, host: Host, network: str | None = None) -> None:
+        """Give a host an address that no host has had, and let its name lead there. Its connections go silent.
+        `network`: the first three numbers of the address; None: those that it has."""
+        host.move(f"{network or host.ip.rpartition('.')[0]}.{next(self._spare_numbers)}")
+        names = "".join(f"{each.ip} {each.name}\n" for each in self.hosts.values())
+        self._names.write_text(_LOCAL_NAMES + names, "ascii")
 
     def _boot(self, folder: Path) -> list[str]:
         own = quote(str(folder))
