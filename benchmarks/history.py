@@ -10,11 +10,11 @@ from tempfile import TemporaryDirectory
 
 from benchmarks.measure import Figure, Report, repeat
 from meshflow.client.client import Client
-from meshflow.client.offline import OfflineMesh
 from meshflow.config.config import Config
 from meshflow.ids import RunId
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import CreateRun, ListRuns
+from meshflow.session.connection.offline import without_nodes
 from meshflow.store.sqlite import SqliteStore
 
 SIZES = (100, 2_000, 20_000, 200_000)
@@ -33,7 +33,10 @@ def measure() -> Report:
 
 def _of(size: int) -> list[Figure]:
     now = time.time()
-    with TemporaryDirectory() as folder, Client(Config(), mesh=OfflineMesh(_filled(Path(folder), size, now))) as client:
+    with (
+        TemporaryDirectory() as folder,
+        Client(Config(), mesh=without_nodes(lambda: _filled(Path(folder), size, now), may_write=True)) as client,
+    ):
         known = client.run().id
         asked = {
             "open runs": lambda: client.runs(is_open=True),

@@ -124,7 +124,6 @@ class Executor(futures.Executor):
             is_local = False
             if client is None:
                 client, is_local = open_client(resources, connect, slots=max_workers, queues=[queue])
-            client.mesh.check_calls()
             sender = client.mesh.start_loop(None if is_local else max_workers)
             resources.callback(sender.close)
             slots = sum(member.slots for member in client.mesh.living() if queue in member.queues)

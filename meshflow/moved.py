@@ -259,7 +259,7 @@ _DEFINITIONS = {
     "client.exit_codes": "of_error:exit_code_for_error of_state:exit_code_for_state",
     "client.http_client": "PageClient:client.client.PageClient",
     "client.local_mesh": "LocalMesh:LocalClient",
-    "client.offline": "StoreAlone:OfflineMesh reach:connect_or_offline",
+    "client.offline": "reach:connect_or_offline",
     "client.retry": "submitted_as:client.reloading.infer_origin infer_origin:client.reloading.infer_origin "
     "current_submission:client.reloading.current_submission tasks_of:client.reloading.tasks_of",
     "config.config": "passed_over:shadowed_file",

@@ -4,7 +4,7 @@ import re
 import typing
 from pathlib import Path
 
-from meshflow.protocol import earlier_calls, task_calls, wire  # noqa: F401  (Imports register the tags.)
+from meshflow.protocol import earlier_calls, messages, task_calls, wire  # noqa: F401  (Imports register the tags.)
 from meshflow.protocol.structs import TAGS
 
 PAGE = Path(__file__).parents[1] / "PROTOCOL.md"

@@ -23,6 +23,11 @@ F = TypeVar("F", bound=Callable[..., Any])
 SETTINGS = {"help_option_names": ["-h", "--help"], "max_content_width": 100}
 
 
+_MESH_COMMANDS = (
+    "cancel|debug|diff|events|explain|files|limits|logs|nodes|pause|register|report|result|resume|retry|runs|schedule"
+    "|send|status|stop|submit|timeline|top|unregister|web|workflows"
+)
+
 _DASHES = ("\N{EN DASH}", "\N{EM DASH}")
 """Word processors and mail programs replace the `-` or `--` of an option by one of these."""
 
@@ -86,21 +91,25 @@ def fail(ctx: click.Context, problem: MeshflowError) -> NoReturn:
     """End the command with the sentence and the exit code of an error."""
     from meshflow.client.exit_codes import exit_code_for_error
     from meshflow.passwords import hide_passwords
+    from meshflow.views.references import Ambiguous, NotFound
 
     code = exit_code_for_error(problem)
     sentence = hide_passwords(str(problem)) or type(problem).__name__
+    if isinstance(problem, NotFound | Ambiguous):  # Other sentences may quote the errors of tasks.
+        sentence = with_connect(sentence)
+    advice = with_connect(problem.hint)
     if ctx.params.get("output") == "json":
         from meshflow.client.documents import error_document
         from meshflow.strict_json import dumps
 
-        document = error_document(code.name.lower(), int(code), sentence, problem.hint or None)
+        document = error_document(code.name.lower(), int(code), sentence, advice or None)
         click.echo(dumps(document, ascii_only=True), err=True)
     elif ctx.params.get("log_format") == "json":
-        _log_line(ctx, "ERROR", "; ".join(filter(None, (sentence, problem.hint))))
+        _log_line(ctx, "ERROR", "; ".join(filter(None, (sentence, advice))))
     else:
         echo(click.style("error: ", fg="red") + sentence, sys.stderr)
-        if problem.hint:
-            echo(f"  {problem.hint}", sys.stderr)
+        if advice:
+            echo(f"  {advice}", sys.stderr)
     ctx.exit(code)
 
 
@@ -232,6 +241,20 @@ def has_connect_option() -> bool:
     return "connect" in _options()
 
 
+def with_connect(advice: str) -> str:
+    """Our advice, in which each command for the mesh has the `--connect` of this one. Otherwise it would find no mesh,
+    or another one."""
+    if click.get_current_context(silent=True) is None or not has_connect_option():
+        return advice
+    import re
+    import shlex
+
+    from meshflow.passwords import hide_passwords
+
+    start = f"meshflow --connect {shlex.quote(hide_passwords(_options()['connect']))} "
+    return re.sub(rf"(?:^|(?<=[`\s]))meshflow (?=(?:{_MESH_COMMANDS})\b)", lambda _: start, advice)
+
+
 def _options() -> dict[str, str]:
     options: dict[str, str] = click.get_current_context().ensure_object(dict)
     return {key: value for key, value in options.items() if value is not None}
@@ -254,6 +277,7 @@ def echo(text: str, file: IO[str] | None = None) -> None:
 
 def hint(text: str) -> None:
     """Print a message for the user, which is not part of the output data."""
+    text = with_connect(text)
     ctx = click.get_current_context(silent=True)
     if ctx is not None and ctx.params.get("log_format") == "json":
         _log_line(ctx, "INFO", text)

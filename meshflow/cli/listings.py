@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from meshflow.cli.base import echo, hint
+from meshflow.cli.base import echo, hint, with_connect
 from meshflow.cli.output import local_time, one_line, seconds, table, terminal_width
 from meshflow.client.documents import arguments_label
 from meshflow.core.reasons import Reason, failure_lines
@@ -71,7 +71,7 @@ def pool_table(reports: Sequence["PoolReport"]) -> None:
 def problem_lines(problem: "Problem") -> str:
     """A problem with its solution, and the output that shows it."""
     output = [f"  | {one_line(line)}" for line in problem.output]
-    return "\n".join([problem.text + (f"      {problem.fix}" if problem.fix else ""), *output])
+    return "\n".join([problem.text + (f"      {with_connect(problem.fix)}" if problem.fix else ""), *output])
 
 
 def replica_table(replication: "Replication") -> None:
@@ -199,4 +199,4 @@ def show_reason(reason: Reason, now: float, indent: str = "", *, with_details: b
         for line in process.lines():
             echo(f"{indent}  {line}")
     if reason.fix:
-        click.echo(f"{indent}  to go on: {click.style(reason.fix, bold=True)}")  # One line, to be copied.
+        click.echo(f"{indent}  to go on: {click.style(with_connect(reason.fix), bold=True)}")  # One line, to be copied.

@@ -187,7 +187,6 @@ class AsyncClient:
         if self._calls is None:
             _ = self.connections  # A client of a page says what it cannot do.
             raise RuntimeError(_NOT_OPEN)
-        self.connections.first.check_calls()
         return AsyncCallScope(self._calls, CallOptions())
 
     def options(self, **changes: Unpack[Options]) -> AsyncCallScope:

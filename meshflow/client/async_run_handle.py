@@ -6,6 +6,7 @@ Requests run in the thread of the client. Waiting and following take no thread: 
 import asyncio
 import inspect
 import threading
+import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Iterable, Mapping
 from concurrent.futures import Future
 from contextlib import aclosing, closing, suppress
@@ -170,9 +171,11 @@ class AsyncRunHandle(AsyncWrapper[RunHandle]):
     async def result(self, task: str | None = None, dag: str | None = None, *, timeout: Duration | None = None) -> Any:
         """The result of a task that has ended, or of the run; as `RunHandle.result`."""
         with closing(Prefetch(self._blocking, task, dag)) as prefetch:
+            timeout_s = wait_s(timeout, None)
+            until = None if timeout_s is None else time.monotonic() + timeout_s
             if task is None or timeout is not None:
-                await self._wait(wait_s(timeout, None), prefetch.add)
-            return await self._perform(partial(self._blocking._load_result, task, dag, prefetch.take))
+                await self._wait(timeout_s, prefetch.add)
+            return await self._perform(partial(self._blocking._load_result, task, dag, prefetch.take, until))
 
     async def rows(
         self, task: str | None = None, dag: str | None = None, *, timeout: Duration | None = None

@@ -176,7 +176,6 @@ class Client(Session):
         from meshflow.session.calls.calls import CallOptions, Calls, CallScope, program_code
 
         if self._calls is None:  # If two threads come here at once, the later one uses the existing object.
-            self.connections.first.check_calls()
             calls = Calls(self.connections.loop, program_code(self.connections.clone))
             vars(self).setdefault("_calls", calls)
         assert self._calls is not None

@@ -64,7 +64,7 @@ class Inspector:
 
     def differences(self, records: Sequence[Record]) -> dict[Dependency, str]:
         """The dependencies that have changed, each with its current state."""
-        host = None if self._client.connections.first._is_over_ssh else os.uname().nodename
+        host = None if self._client.connections.first.route.is_remote else os.uname().nodename
         local: dict[Dependency, None] = {}
         remote: list[tuple[str, Dependency]] = []
         for record in records:
@@ -123,7 +123,7 @@ class Inspector:
         versions = Versions()
         # A node may have adopted the settings of this shell, which it does not show when it is asked.
         used = [(host, each) for host, each in used if each.detail != SETTING or versions.differences([each])]
-        if self._client.connections.first._is_over_ssh:
+        if self._client.connections.first.route.is_remote:
             return self._ask_nodes(used, other_versions_here, _VERSIONS_WAIT_S)
         doubtful = [(host, each) for host, each in used if each.detail or versions.of([each.name]) != [each]]
         on_node = self._ask_nodes(doubtful, other_versions_here, _VERSIONS_WAIT_S)
@@ -142,7 +142,7 @@ def _ask_in_task(
     client over ssh, which has other files."""
     if not wanted:
         return {}
-    if client.connections.first._is_over_ssh:
+    if client.connections.first.route.is_remote:
         return _ask_in_run(client, look, wanted, wait_s)
     future = client.calling.submit(look, wanted)
     try:

@@ -37,11 +37,8 @@ def open_former(client: Client, path: Path) -> Iterator[Client]:
     Raises:
         StoreUnavailable, StoreError: the store cannot be opened.
     """
-    from meshflow.client.offline import refuse_dial
-    from meshflow.session.connection.offline import OfflineMesh, OwnStore
+    from meshflow.session.connection.offline import without_nodes
     from meshflow.store.sqlite import SqliteStore
 
-    mesh = OfflineMesh(refuse_dial, list, timeout_s=0.0)
-    mesh.own_store = OwnStore(lambda: SqliteStore(path))
-    with Client(client.config, mesh=mesh) as former:
+    with Client(client.config, mesh=without_nodes(lambda: SqliteStore(path))) as former:
         yield former

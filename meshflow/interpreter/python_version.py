@@ -17,6 +17,11 @@ _BYTE_CODE = b"\x8c\x08CodeType"
 _MARK = re.compile(rb"\.mf:python(\d+\.\d+);")
 
 
+def has_byte_code(pickled: bytes) -> bool:
+    """Whether only this minor version of Python can load the pickle."""
+    return _BYTE_CODE in pickled
+
+
 def refuse_byte_code(pickled: bytes, python: str) -> None:
     """Raises:
     WorkflowImportError: this pickle, which was made by another version of Python, contains byte code.

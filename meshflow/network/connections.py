@@ -246,6 +246,8 @@ class Connections:
     def _replace_if_stalled(self, target: Target) -> None:
         connection = self._open.get(target)
         if connection is not None and connection.dealers[0].stalled_s >= self._settings.stall_s:
+            connection.has_broken = True
+            self._has_broken_any = True
             self._reconnect(connection)
 
     def _is_stuck(self, connection: _Connection) -> bool:

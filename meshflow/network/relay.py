@@ -14,7 +14,7 @@ import socket
 import struct
 import sys
 import threading
-from collections.abc import Callable
+import time
 from contextlib import suppress
 from itertools import count
 from typing import IO
@@ -37,9 +37,12 @@ class Relay:
     def __init__(self, reader: IO[bytes], writer: IO[bytes], *, connects: bool = False) -> None:
         """`connects`: whether the other end may open channels."""
         self.has_ended = False
+        self.received_at = time.monotonic()
+        """The time of the last frame from the other end."""
+        self.bulk_at = float("-inf")
+        """The last time at which a large piece has passed, in either direction."""
         self._reader, self._writer, self._connects = reader, writer, connects
         self._channels: dict[int, socket.socket] = {}
-        self._on_bulk: dict[int, Callable[[], None]] = {}
         self._numbers = count(1)
         self._lock = threading.Lock()
 
@@ -48,12 +51,11 @@ class Relay:
         """Whether all channels have ended, and their data is sent."""
         return not self._channels
 
-    def open(self, peer: socket.socket, target: list[object], on_bulk: Callable[[], None] = lambda: None) -> None:
+    def open(self, peer: socket.socket, target: list[object]) -> None:
         """Join a socket to `[host, port]` as seen from the other end. The target `[mesh]` sends the result of
-        `find_mesh` as JSON. The relay closes the socket, also if the target cannot be reached. `on_bulk` is called
-        whenever a large piece has passed, in either direction."""
+        `find_mesh` as JSON. The relay closes the socket, also if the target cannot be reached."""
         number = next(self._numbers)
-        self._channels[number], self._on_bulk[number] = peer, on_bulk
+        self._channels[number] = peer
         if not self._send(_OPEN, number, json.dumps(target).encode()) or self.has_ended:
             self._close(number)
 
@@ -62,7 +64,9 @@ class Relay:
         with suppress(OSError, ValueError, struct.error):
             while True:
                 kind, number, size = _HEAD.unpack(self._reader.read(_HEAD.size))
-                self._handle(kind, number, self._reader.read(size))
+                data = self._reader.read(size)
+                self.received_at = time.monotonic()
+                self._handle(kind, number, data)
         self.has_ended = True
         for number in list(self._channels):
             self._close(number)
@@ -74,7 +78,7 @@ class Relay:
         elif kind == _OPENED and peer is not None:
             threading.Thread(target=self._read, args=(number, peer), daemon=True).start()
         elif kind == _DATA and peer is not None:
-            self._note(number, data)
+            self._note(data)
             try:
                 peer.sendall(data)
             except OSError:
@@ -101,13 +105,13 @@ class Relay:
             peer.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             for data in iter(lambda: peer.recv(_PIECE_BYTES), b""):
                 self._send(_DATA, number, data)
-                self._note(number, data)
+                self._note(data)
         self._send(_CLOSE, number)
         self._close(number)
 
-    def _note(self, number: int, data: bytes) -> None:
+    def _note(self, data: bytes) -> None:
         if len(data) >= _PIECE_BYTES // 4:
-            self._on_bulk.get(number, lambda: None)()
+            self.bulk_at = time.monotonic()
 
     def _send(self, kind: int, number: int, data: bytes = b"") -> bool:
         with self._lock, suppress(OSError, ValueError):
@@ -117,7 +121,6 @@ class Relay:
         return False
 
     def _close(self, number: int) -> None:
-        self._on_bulk.pop(number, None)
         peer = self._channels.pop(number, None)
         if peer is not None:
             with peer, suppress(OSError):

@@ -8,12 +8,16 @@ from meshflow.errors import PeerError, StoreUnavailable
 from meshflow.ids import new_node_id
 from meshflow.network.address import BadAddress
 from meshflow.network.client_connection import ClientConnection
+from meshflow.network.large_messages import NodeMessages
 from meshflow.network.limits import TransportSettings
 from meshflow.network.mesh_key import MeshKey
 from meshflow.network.problems import ConnectionLost, MessageTooLarge, Silent, Unreachable
 from meshflow.protocol.client_messages import StoreAnswers, StoreAsk
 from meshflow.protocol.member import Destination
+from meshflow.protocol.requests import Request
+from meshflow.protocol.stream_messages import StreamMessage
 from meshflow.protocol.structs import replace
+from meshflow.protocol.wire import encode_message
 from meshflow.store.remote import AskTooLarge
 
 _POLL_S = 0.5
@@ -22,7 +26,7 @@ _POLL_S = 0.5
 class StoreCalls:
     """Sends requests to one node at a time, over a ClientConnection that is kept while that node answers. `keys`
     returns the keys of the mesh, and is called for each new ClientConnection. `timeout_s` is the maximum time for an
-    answer. It must be long enough to transfer `max_message_bytes` on the slowest link. `mesh` is the name of the
+    answer, from the last progress of a large message. `mesh` is the name of the
     caller's mesh. `detour` returns the address of a node that passes requests on to a holder whose link is cut.
     `is_alive` says whether such a node is still worth waiting for."""
 
@@ -42,6 +46,10 @@ class StoreCalls:
         self._timeout_s = timeout_s
         self._mesh = mesh
         self._connection: ClientConnection | None = None
+        self._messages = NodeMessages(self._settings.max_message_bytes)
+        self._transfer: tuple[Destination, tuple[Request, ...], int] | None = None
+        """The node, the requests and the number of the last ask. If the same requests follow while its large message
+        is on its way, they continue it."""
 
     def __call__(self, holder: Destination, ask: StoreAsk) -> StoreAnswers:
         """The answer of the node at the address `holder` to `ask`. Answers to earlier requests are dropped.
@@ -64,6 +72,7 @@ class StoreCalls:
             self.close()
             raise StoreUnavailable(str(problem)) from problem
         if answers is not None:
+            self._transfer = None
             return answers
         self.close()
         raise StoreUnavailable(f"no answer from '{holder}' within {self._timeout_s:g} s")
@@ -71,17 +80,38 @@ class StoreCalls:
     def _ask(self, holder: Destination, ask: StoreAsk) -> StoreAnswers | None:
         helper = self._detour(holder)
         connection = self._connection_to(helper or holder)
-        connection.send(replace(ask, is_borrowed=helper is None, mesh=self._mesh))
+        number = self._begin(helper or holder, replace(ask, is_borrowed=helper is None, mesh=self._mesh))
         deadline = time.monotonic() + self._timeout_s
-        while (left_s := deadline - time.monotonic()) > 0:
-            match connection.receive(min(left_s, _POLL_S)):
-                case StoreAnswers(number=ask.number) as answers:
-                    return answers
-                case None if self._has_better_route(holder, helper):
+        while (now := time.monotonic()) < deadline:
+            for each in self._messages.flush(now):
+                connection.send(each)
+            message = connection.receive(min(deadline - now, _POLL_S))
+            if isinstance(message, StreamMessage):
+                deadline = time.monotonic() + self._timeout_s
+            match message and self._messages.receive(message, time.monotonic()):
+                case StoreAnswers() as answers if answers.number == number:
+                    for each in self._messages.flush(now):
+                        connection.send(each)
+                    return replace(answers, number=ask.number)
+                case None if self._messages.is_lost or (not message and self._has_better_route(holder, helper)):
                     return self._ask(holder, ask)
-                case None if connection.is_stalled:
+                case None if not message and connection.is_stalled:
                     raise Silent(connection.address, is_whole_host=True)
         return None
+
+    def _begin(self, node: Destination, ask: StoreAsk) -> int:
+        """Let the ask be sent, unless it continues a transfer. Returns the number that its answer will have."""
+        is_usable = self._messages.is_transferring and not self._messages.is_lost
+        if is_usable and self._transfer is not None and self._transfer[:2] == (node, ask.requests):
+            return self._transfer[2]
+        ask = replace(ask, takes_streams=True)
+        data = encode_message(ask)
+        if len(data) > self._settings.max_message_bytes:
+            raise MessageTooLarge(type(ask).__name__, len(data), self._settings.max_message_bytes)
+        self._messages = NodeMessages(self._settings.max_message_bytes)
+        self._messages.add(ask, data)
+        self._transfer = node, ask.requests, ask.number
+        return ask.number
 
     def _has_better_route(self, holder: Destination, helper: Destination | None) -> bool:
         """A request stays with a living helper. Otherwise a large request that clogs the direct link would change its

@@ -9,12 +9,13 @@ It is made for an event loop that waits for `fileno()` and never blocks:
         if transport.has_more(): loop.call_soon(drain)
 
 `has_more` must be called before each wait: see `wakeups.py`. Messages of the keyspace that exceed the size limit are
-sent in pieces.
+sent in pieces. Large requests to the store, and their answers, travel as streams (`large_messages.py`).
 """
 
 import errno
 import math
-from collections import deque
+import time
+from collections import OrderedDict, deque
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, suppress
 
@@ -33,6 +34,7 @@ from meshflow.network.address import (
 )
 from meshflow.network.connections import SWEEPS, Connections, Target
 from meshflow.network.dealers import GREETING
+from meshflow.network.large_messages import LARGE_BYTES, LargeMessages
 from meshflow.network.limits import TransportSettings
 from meshflow.network.listener import Listener
 from meshflow.network.mesh_key import MeshKey
@@ -46,11 +48,13 @@ from meshflow.network.problems import (
 )
 from meshflow.network.routes import Routes, is_node_id
 from meshflow.network.sockets import FAILED_HANDSHAKE, Monitor, SocketEvent, event_of, open_context, open_router
+from meshflow.network.streams import POLL_S
 from meshflow.network.wakeups import Wakeups
-from meshflow.protocol.client_messages import StoreAnswers, StoreFailure
+from meshflow.protocol.client_messages import StoreAnswers, StoreAsk, StoreFailure
 from meshflow.protocol.keyspace_messages import KeyspaceMessage, Piece
 from meshflow.protocol.messages import Gossip, Message, Probe, ProbeAck, ProbeNack, ProbeRequest, Sync
 from meshflow.protocol.outcome_adapter import ANSWERS_TOO_LARGE
+from meshflow.protocol.stream_messages import NO_PORT, Segment, SegmentAck, StreamMessage
 from meshflow.protocol.structs import Struct
 from meshflow.protocol.wire import ProtocolMismatch, decode_message, encode_message
 
@@ -62,6 +66,8 @@ MAX_BYTES = 2 * 1024 * 1024 * 1024
 
 MembershipMessage = Probe | ProbeAck | ProbeRequest | ProbeNack | Gossip | Sync
 """The messages about living and dead members."""
+
+_PARTS = (Piece, Segment, SegmentAck)
 
 _MAX_PEER_ADDRESSES = 16
 """The number of peers whose addresses are used to find the route out of this host."""
@@ -115,6 +121,12 @@ class Transport:
         self._routes = Routes(me, self._settings.max_routes)
         self._pieces = Reassembler()
         self._piece_number = 0
+        self._large = LargeMessages(self.max_message_bytes)
+        self._poll_at = 0.0
+        self._stream_replies: deque[tuple[NodeId, StreamMessage]] = deque()
+        """They wait until no socket is being drained."""
+        self._stream_takers: OrderedDict[NodeId, None] = OrderedDict()
+        """The latest askers that take large answers as streams."""
         self._inbox: list[tuple[NodeId, Message]] = []
         self._has_ticked = False
         self._sweep_at = math.inf
@@ -216,6 +228,8 @@ class Transport:
         processes events of sockets. Invalid messages are dropped and counted."""
         self._wakeups.run(limit)
         self._connections.settle()
+        while self._stream_replies:
+            self.send(*self._stream_replies.popleft())
         received, self._inbox = self._inbox, []
         self.counts.received += len(received)
         return received
@@ -270,16 +284,32 @@ class Transport:
         """Put a message into the inbox, or return the problem with it. None is also returned for known problems."""
         try:
             message = decode_message(data, self._settings.max_message_bytes)
-            if isinstance(message, Piece):
-                whole = self._pieces.add(sender, message)
-                if whole is None:
-                    return None
-                message = decode_message(whole, MAX_BYTES)
-            self._inbox.append((sender, message))
+            whole = self._assemble(sender, message) if isinstance(message, _PARTS) else message
+            if whole is not None:
+                self._inbox.append((sender, whole))
+            if type(whole) is StoreAsk and whole.takes_streams:
+                self._note_stream_taker(sender)
         except PeerError as problem:
             self.counts.bad += 1
             return problem if self._problems.note(sender, problem) else None
         return None
+
+    def _assemble(self, sender: NodeId, part: Piece | StreamMessage) -> Message | None:
+        """The message that this part completes. The streams to ports are not the matter of the transport."""
+        if isinstance(part, Piece):
+            data = self._pieces.add(sender, part)
+            return None if data is None else decode_message(data, MAX_BYTES)
+        if part.port != NO_PORT:
+            return part
+        handled = self._large.handle(sender, part, time.monotonic())
+        self._stream_replies += [(sender, reply) for reply in handled.replies]
+        return None if handled.whole is None else decode_message(handled.whole, self.max_message_bytes)
+
+    def _note_stream_taker(self, sender: NodeId) -> None:
+        self._stream_takers[sender] = None
+        self._stream_takers.move_to_end(sender)
+        if len(self._stream_takers) > self._settings.max_routes:
+            self._stream_takers.popitem(last=False)
 
     def _on_event(self, frames: list[bytes]) -> None:
         match event_of(frames):
@@ -344,6 +374,8 @@ class Transport:
         checked = self._within_limit(message, data)
         if checked is None:
             return False
+        if len(checked) > LARGE_BYTES and isinstance(message, StoreAnswers) and to in self._stream_takers:
+            return all(self.send(to, each) for each in self._large.send(to, checked, time.monotonic()))
         address = self._addresses.get(to)
         if address is None:
             return self._count_send(self._reply(to, checked))
@@ -397,7 +429,12 @@ class Transport:
     # --- time, and the end ---
 
     def tick(self, now: float) -> None:
-        """Close idle connections. Calls before the time have no effect."""
+        """Close idle connections, and look after streams. Calls before the time have no effect."""
+        if not self._large.is_idle and now >= self._poll_at:
+            self._poll_at = now + POLL_S
+            self._large.expire(now)
+            for each in self._large.poll():
+                self.send(each.to, each.message)
         if not self._has_ticked or now >= self._sweep_at:
             self._has_ticked = True
             self._connections.close_idle()
@@ -405,7 +442,7 @@ class Transport:
 
     def deadline(self) -> float:
         """The time at which `tick` must be called, on the same clock; `math.inf` before the first call."""
-        return self._sweep_at
+        return self._sweep_at if self._large.is_idle else min(self._sweep_at, self._poll_at)
 
     def close(self) -> None:
         """Close everything. Waits for at most `linger_s` until all messages are sent."""

@@ -27,7 +27,8 @@ class Wakeups:
     """The sockets of one node, each with the handler of its messages."""
 
     def __init__(self) -> None:
-        self._selector = selectors.DefaultSelector()
+        self.selector = selectors.DefaultSelector()
+        """It has the descriptors of the sockets."""
         self._handlers: dict[Socket, Handler] = {}
         self._awake: dict[Socket, None] = {}
 
@@ -35,19 +36,19 @@ class Wakeups:
         """A descriptor that becomes readable when a sleeping socket has news. It does not change when sockets are added
         or removed."""
         # epoll and kqueue have their own descriptor, which can be waited for.
-        return self._selector.fileno()
+        return self.selector.fileno()
 
     def add(self, socket: Socket, handle: Handler) -> None:
         """Add a new socket."""
         self._handlers[socket] = handle
-        self._selector.register(_descriptor(socket), selectors.EVENT_READ, socket)
+        self.selector.register(_descriptor(socket), selectors.EVENT_READ, socket)
         self.touch(socket)
 
     def remove(self, socket: Socket) -> None:
         """Remove a socket. Must be called before it is closed."""
         del self._handlers[socket]
         self._awake.pop(socket, None)
-        self._selector.unregister(_descriptor(socket))
+        self.selector.unregister(_descriptor(socket))
 
     def touch(self, socket: Socket) -> None:
         """Must be called after each send."""
@@ -55,7 +56,7 @@ class Wakeups:
 
     def run(self, limit: int) -> None:
         """Drain the awake sockets, for up to `limit` messages in total."""
-        for key, _ in self._selector.select(0):
+        for key, _ in self.selector.select(0):
             self._awake[key.data] = None
         for socket in list(self._awake):
             if limit == 0:
@@ -76,7 +77,7 @@ class Wakeups:
 
     def close(self) -> None:
         """Close the descriptor."""
-        self._selector.close()
+        self.selector.close()
 
 
 def _drain(socket: Socket, handle: Handler, limit: int) -> int:

@@ -7,10 +7,20 @@ the folder may still be restored.
 
 from collections.abc import Callable, Container, Sequence
 from contextlib import suppress
+from functools import partial
 
 from meshflow.ids import NodeId
 from meshflow.protocol.attempts import Attempt
-from meshflow.protocol.folders import AskFolder, BoundFolder, FolderAnswer, Server, refusal, server_of, ticket_request
+from meshflow.protocol.folders import (
+    AskFolder,
+    BoundFolder,
+    FolderAnswer,
+    Server,
+    Ticket,
+    refusal,
+    server_of,
+    ticket_request,
+)
 from meshflow.protocol.member import Member
 from meshflow.protocol.structs import Struct, field, from_line, to_line
 
@@ -29,17 +39,17 @@ class _Request(Struct, frozen=False):
 
 
 class FolderTickets:
-    """`answer` gets an attempt, its call, the line with a `Ticket` or None, and an error. `host_of` gives the address
-    at which a node is reached."""
+    """`answer` gets an attempt, its call, the line with a `Ticket` or None, and an error. `reach` gets a node and
+    its ticket, and passes on a ticket that works on this host."""
 
     def __init__(
         self,
         living: Callable[[], Sequence[Member]],
-        host_of: Callable[[NodeId], str],
+        reach: Callable[[NodeId, Ticket, Callable[[Ticket], object]], None],
         send: Callable[[NodeId, AskFolder], object],
         answer: Callable[[Attempt, int, bytes | None, str], object],
     ) -> None:
-        self._living, self._host_of, self._send, self._answer = living, host_of, send, answer
+        self._living, self._reach, self._send, self._answer = living, reach, send, answer
         self._requests: dict[int, _Request] = {}
         self._last_number = 0
 
@@ -67,10 +77,14 @@ class FolderTickets:
         if (request := self._requests.get(answer.number)) is None:
             return
         if answer.ticket is not None:
-            self._finish(answer.number, to_line(answer.ticket._replace(host=self._host_of(sender))).encode())
+            del self._requests[answer.number]
+            self._reach(sender, answer.ticket, partial(self._pass_on, request))
         elif any(each.id == sender for each in Server(request.folder.server).nodes(self._living())):
             request.refusals[sender] = refusal(request.folder, answer)
             self._ask(answer.number)
+
+    def _pass_on(self, request: _Request, ticket: Ticket) -> None:
+        self._answer(request.attempt, request.call, to_line(ticket).encode(), "")
 
     def _ask(self, number: int) -> None:
         request = self._requests[number]
@@ -83,13 +97,13 @@ class FolderTickets:
         servers = [each.id for each in current.nodes(living) if not (request.is_starting and each.is_draining)]
         willing = [server for server in servers if server not in request.refusals]
         if servers and not willing:
-            self._finish(number, None, request.refusals[servers[0]])
+            self._refuse(number, request.refusals[servers[0]])
         elif request.is_starting and (not servers or request.ask_count > _MAX_STARTING_ASKS):
-            self._finish(number, None)
+            self._refuse(number)
         elif willing:
             ask = ticket_request(number, request.folder, current)
             self._send(willing[request.ask_count % len(willing)], ask)
 
-    def _finish(self, number: int, ticket: bytes | None, error: str = "") -> None:
+    def _refuse(self, number: int, error: str = "") -> None:
         request = self._requests.pop(number)
-        self._answer(request.attempt, request.call, ticket, error)
+        self._answer(request.attempt, request.call, None, error)

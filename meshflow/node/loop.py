@@ -66,7 +66,7 @@ from meshflow.protocol.inspection_messages import AskInspection
 from meshflow.protocol.jobs import ChainJob, Job
 from meshflow.protocol.key_messages import AskKeys, UseKeys
 from meshflow.protocol.keys import RESULT_PREFIXES, value_key
-from meshflow.protocol.member import NO_STORE, STARVED, HostPath
+from meshflow.protocol.member import NO_STORE, STARVED, HostPath, Status
 from meshflow.protocol.messages import Finished, MembershipMessage, Message, Report, Returned, Signal
 from meshflow.protocol.needs import NO_NEEDS
 from meshflow.protocol.outcome_adapter import with_outcome
@@ -87,6 +87,7 @@ from meshflow.protocol.requests import (
     SetFields,
 )
 from meshflow.protocol.software import AskFit, Fit, FitAnswer
+from meshflow.protocol.stream_messages import FIRST_BUILD_WITH_STREAMS, StreamMessage
 from meshflow.protocol.structs import replace, to_line
 from meshflow.store.base import NoPrimary
 from meshflow.store.store_thread import Refuse, Reply, StoreThread
@@ -97,6 +98,7 @@ from meshflow.system.process_tree import SIGNAL_SPREAD_S
 from meshflow.values.blobs import Blobs, MissingInputs
 from meshflow.values.large_rows import largest_of, save_rows, with_file
 from meshflow.values.large_values import INLINE_BYTES, LargeValues, size_error
+from meshflow.values.port_streams import PortStreams
 from meshflow.values.shelf import Shelf
 
 if TYPE_CHECKING:
@@ -170,8 +172,9 @@ class NodeLoop:
         self._claims = claims
         self._senders: set[NodeId] = set()
         """Those who have sent a message since the last poll."""
+        self._streams = PortStreams(transport.host, loop, self._send_routed, self._is_dead)
         self._tickets = FolderTickets(
-            node.membership.alive, self._blobs.host_of, self._send_about_folder, self._supervisor.answer
+            node.membership.alive, self._reach_server, self._send_about_folder, self._supervisor.answer
         )
         self._timer = Timer(loop, self._on_timer)
         self._cpu_s = 0.0
@@ -266,6 +269,7 @@ class NodeLoop:
         self._is_closing = True
         self._perform(self.node.leave(self._now()))
         await self._supervisor.close(grace_s)
+        self._streams.close()
         self._is_closed = True  # Turns were still possible until here.
         self._timer.cancel()
         self._loop.remove_reader(self.transport.fileno())
@@ -366,6 +370,9 @@ class NodeLoop:
             if isinstance(message, AskBlob | BlobAt):
                 self._blobs.exchange.handle(sender, message)
                 continue
+            if isinstance(message, StreamMessage):
+                self._streams.handle(sender, message)
+                continue
             if isinstance(message, AskInspection):
                 self._inspectors.handle(sender, message)
                 continue
@@ -397,8 +404,26 @@ class NodeLoop:
         elif to == self.transport.me:
             self._loop.call_soon(self._receive_about_folder, to, message)
         else:
-            self._perform([Send(to, message)])
-            self._wake()
+            if isinstance(message, folders.FolderAnswer) and message.ticket is not None:
+                self._streams.allow(message.ticket.port)
+            self._send_routed(to, message)
+
+    def _send_routed(self, to: NodeId, message: Message) -> None:
+        self._perform([Send(to, message)])
+        self._wake()
+
+    def _is_dead(self, peer: NodeId) -> bool:
+        member = self.node.membership.members.get(peer)
+        return member is not None and member.status > Status.SUSPECT
+
+    def _reach_server(self, node: NodeId, ticket: folders.Ticket, then: Callable[[folders.Ticket], object]) -> None:
+        """`then` gets the ticket with an address that the tasks of this node can connect to."""
+        member = self.node.membership.members.get(node)
+        direct = ticket._replace(host=self._blobs.host_of(node))
+        if node != self.transport.me and member is not None and member.build >= FIRST_BUILD_WITH_STREAMS:
+            self._streams.reach(node, direct, then)
+        else:
+            then(direct)
 
     def _receive_about_folder(self, sender: NodeId, message: folders.AskFolder | folders.FolderAnswer) -> None:
         if isinstance(message, folders.FolderAnswer):

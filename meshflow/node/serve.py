@@ -33,6 +33,7 @@ from meshflow.errors import MeshflowError, PeerError, UsageError
 from meshflow.event_log import log_problem
 from meshflow.ids import new_node_id
 from meshflow.interpreter.installed_packages import installed
+from meshflow.interpreter.python_version import PYTHON
 from meshflow.network.address import Address, addresses_to_try, parse_address, resolve
 from meshflow.network.client_connection import ClientConnection
 from meshflow.network.folder import RuntimeFolder, runtime_folder, state_folder, state_path
@@ -466,6 +467,7 @@ def _member(options: NodeOptions, transport: Transport, resources: str) -> Membe
         build=BUILD,
         resources=resources,
         software=installed().digest,
+        python=PYTHON,
         notifies=options.notices.has_recipients and TROUBLE in options.notices.when,
         notified_states=options.notices.states,
     )

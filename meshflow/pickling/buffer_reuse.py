@@ -105,8 +105,7 @@ class SentFiles:
         """
         mapped = self._mapped.get(file)
         if mapped is None:
-            protection = mmap.PROT_READ | mmap.PROT_WRITE
-            mapped = self._mapped[file] = mmap.mmap(file.fileno, len(file), mmap.MAP_PRIVATE, protection)
+            mapped = self._mapped[file] = mmap.mmap(file.fileno, len(file), access=mmap.ACCESS_COPY)
         return mapped
 
     def find(self, pieces: Iterable[Large]) -> dict[int, tuple[MemoryFile, int]]:

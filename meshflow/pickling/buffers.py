@@ -43,14 +43,14 @@ HUGE_BYTES = 256 * 1024 * 1024
 _FEW_BYTES = 256 * 1024
 """Beside shared data, so little is not worth a file of its own."""
 
-_MAX_OPEN = 256
+_MAX_OPEN = 256 if IS_LINUX else 32
 """The maximum number of memory files that a process has at the same time, and of its mappings. Each of them has a file
-descriptor, and a process may commonly have a thousand. Further values are copied."""
+descriptor, and a process may commonly have a thousand, or 256 on macOS. Further values are copied."""
 
 _ALIGNMENT = mmap.PAGESIZE if IS_LINUX else 4096
 """Each large part begins at a multiple of this. Many processors copy several times slower if the offset within a page
 is slightly larger at the target than at the source, and objects hardly ever begin at the end of a page. Other
-systems only read what nodes have written, and Apple's processors have larger pages."""
+systems must use the value of the nodes, although Apple's processors have larger pages."""
 
 _NUMBERS = frozenset((int, float, bool, type(None), complex))
 
@@ -339,8 +339,8 @@ def load(data: bytes | MemoryFile | BorrowedValue | OutOfBandPickle, *, is_own: 
         return pickler.loads(data.pickled, data.parts())
     if isinstance(data, MemoryFile):
         is_huge = len(data) >= HUGE_BYTES
-        is_own = is_own and not is_huge and fcntl.fcntl(data.fileno, fcntl.F_GETFL) & os.O_ACCMODE == os.O_RDWR
-        content = _content(data, mmap.MAP_SHARED if is_own else mmap.MAP_PRIVATE)
+        is_own = is_own and not is_huge and _is_writable(data)
+        content = _content(data, mmap.ACCESS_WRITE if is_own else mmap.ACCESS_COPY)
         if content[:1] != _MAGIC:
             return pickler.loads(content)
         pickled, spans = _read_table(content)
@@ -348,7 +348,7 @@ def load(data: bytes | MemoryFile | BorrowedValue | OutOfBandPickle, *, is_own: 
         if not is_own:
             mapped = content.obj if isinstance(content.obj, mmap.mmap) else None
             _received[data] = ReceivedFile(len(data), mapped, zip(large, spans, strict=True))
-            if is_huge and mapped is not None and not data.offset:
+            if is_huge and mapped is not None and not data.offset and IS_LINUX:
                 sent_files.add_result(data, mapped)
         return pickler.loads(pickled, large)
     pickled, spans = _read_table(memoryview(data))
@@ -408,16 +408,17 @@ def _unpack_file(
 
 def view_of(memory_file: MemoryFile) -> memoryview:
     """The bytes of a memory file, without a copy if possible."""
-    return _content(memory_file, mmap.MAP_PRIVATE)
+    return _content(memory_file, mmap.ACCESS_COPY)
 
 
-def _content(memory_file: MemoryFile, flags: int) -> memoryview:
+def _is_writable(file: MemoryFile) -> bool:
+    return IS_LINUX and fcntl.fcntl(file.fileno, fcntl.F_GETFL) & os.O_ACCMODE == os.O_RDWR
+
+
+def _content(memory_file: MemoryFile, access: int) -> memoryview:
     if len(_mappings) < _MAX_OPEN or len(memory_file) >= HUGE_BYTES:
         with suppress(OSError):  # No descriptors are left.
-            protection = mmap.PROT_READ | mmap.PROT_WRITE
-            mapped = mmap.mmap(
-                memory_file.fileno, len(memory_file), flags=flags, prot=protection, offset=memory_file.offset
-            )
+            mapped = mmap.mmap(memory_file.fileno, len(memory_file), access=access, offset=memory_file.offset)
             _mappings.add(mapped)
             return memoryview(mapped)
     copied = memoryview(bytearray(len(memory_file)))

@@ -19,7 +19,7 @@ from contextlib import suppress
 from meshflow.pickling.pickler import Large
 from meshflow.system import linux
 from meshflow.system.memory_file import MemoryFile, write_memory_file
-from meshflow.system.platforms import fcntl
+from meshflow.system.platforms import IS_LINUX, fcntl
 
 MIN_BYTES = 256 * 1024
 """Below this size, new memory costs less than the reuse of an old file."""
@@ -83,7 +83,7 @@ class FilePool:
 
     def _fill(self, pieces: Sequence[Large], access: int, spare_share: float = _SPARE_SHARE) -> MemoryFile:
         size = sum(map(len, pieces))
-        if size < MIN_BYTES:
+        if size < MIN_BYTES or not IS_LINUX:
             return write_memory_file(pieces)
         pooled = self._acquire(size, spare_share)
         if pooled is None:

@@ -24,6 +24,8 @@ class StoreAsk(Struct, tag=19):
     not send it in circles."""
     mesh: str = ""
     """The name of the sender's mesh. Nodes of other meshes refuse the request. Empty: any mesh."""
+    takes_streams: bool = False
+    """Whether large answers may come as streams (`network/large_messages.py`)."""
 
     def __post_init__(self) -> None:
         untag(self, "requests")

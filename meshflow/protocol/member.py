@@ -155,6 +155,8 @@ class Member(Struct, tag=46):
     """None: it serves only the very folders to which runs were bound."""
     notified_states: tuple[str, ...] = ()
     """The states of runs, including `waiting`, for which the node has recipients (`core/notice_relay.py`)."""
+    python: str = ""
+    """The minor version of its Python: `3.11`. Empty: unknown."""
 
     @property
     def addresses(self) -> tuple[str, ...]:

@@ -39,6 +39,7 @@ from meshflow.protocol.permits import PermitsGranted, PermitsWanted
 from meshflow.protocol.records import Links, RowInputs, State, TaskEnded, Temporary, Usage, Value
 from meshflow.protocol.requests import WriteOutput
 from meshflow.protocol.software import AskFit, FitAnswer
+from meshflow.protocol.stream_messages import Segment, SegmentAck
 from meshflow.protocol.structs import Struct, field, untag
 
 # --- membership: who is here (membership.py, gossip.py) ---
@@ -438,6 +439,8 @@ Message = (
     | KeyspaceMessage
     | AskToSave
     | Piece
+    | Segment
+    | SegmentAck
     | AskFit
     | FitAnswer
     | PermitsWanted

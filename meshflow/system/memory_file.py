@@ -2,13 +2,17 @@
 (`pickling/buffers.py` does)."""
 
 import errno
-import io
 import os
 from collections.abc import Iterable
 from contextlib import suppress
 
 from meshflow.system import linux
-from meshflow.system.platforms import fcntl
+from meshflow.system.platforms import IS_LINUX, fcntl
+
+if IS_LINUX:
+    _io = os
+else:
+    from meshflow.system import positioned_io as _io  # type: ignore[no-redef]
 
 WRITE = b"w"
 WRITTEN = b"\x00"
@@ -60,6 +64,8 @@ class MemoryFile:
     @property
     def is_in_memory(self) -> bool:
         """Whether the file is in memory."""
+        if not IS_LINUX:
+            return False
         with suppress(OSError):  # Only files in memory have seals.
             fcntl.fcntl(self.fileno, linux.F_GET_SEALS)
             return True
@@ -82,7 +88,7 @@ class MemoryFile:
         pieces: list[bytes] = []
         read_bytes = 0
         while read_bytes < len(self):
-            pieces.append(os.pread(self.fileno, len(self) - read_bytes, self.offset + read_bytes))
+            pieces.append(_io.pread(self.fileno, len(self) - read_bytes, self.offset + read_bytes))
             if not pieces[-1]:
                 raise _truncated_error(read_bytes, self)
             read_bytes += len(pieces[-1])
@@ -100,7 +106,7 @@ class MemoryFile:
         """Fill `buffer` with the content of the memory file from `start`. Raises OSError as `flatten` does."""
         at = 0
         while at < len(buffer):
-            count = os.preadv(self.fileno, [buffer[at:]], self.offset + start + at)
+            count = _io.preadv(self.fileno, [buffer[at:]], self.offset + start + at)
             if not count:
                 raise _truncated_error(start + at, self)
             at += count
@@ -115,7 +121,7 @@ class MemoryFile:
         room."""
         for start in range(0, len(pieces), _MAX_PIECES):
             some = pieces[start : start + _MAX_PIECES]
-            count = os.pwritev(self.fileno, some, self.offset + len(self))
+            count = _io.pwritev(self.fileno, some, self.offset + len(self))
             self._size_bytes += count
             if count < sum(map(len, some)):  # This happens just before the disk is full, or at the limit of one call.
                 for piece in some:
@@ -130,24 +136,23 @@ class MemoryFile:
             self._owner.close()
 
 
-class MemoryBuffer(io.BytesIO):
-    """Collects a value on a system without files in memory."""
-
-    def append(self, *pieces: bytes | memoryview) -> None:
-        """Add data at the end."""
-        self.writelines(pieces)
-
-
 def _truncated_error(read_bytes: int, memory_file: MemoryFile) -> OSError:
     return OSError(errno.EIO, f"{read_bytes} of {len(memory_file)} bytes are there")
 
 
 def write_memory_file(pieces: Iterable[bytes | memoryview]) -> MemoryFile:
-    """The pieces in a new file in memory, one after the other.
+    """The pieces in a new file in memory, one after the other. On other systems than Linux, it is a temporary file.
 
     Raises:
         OSError: there is no descriptor or memory for it.
     """
-    memory_file = MemoryFile(linux.memfd_create("meshflow-value", _FLAGS), 0)
+    memory_file = MemoryFile(linux.memfd_create("meshflow-value", _FLAGS) if IS_LINUX else _open_temporary(), 0)
     memory_file.append(*pieces)
     return memory_file
+
+
+def _open_temporary() -> int:
+    import tempfile  # Task processes do not need it.
+
+    with tempfile.TemporaryFile() as file:
+        return os.dup(file.fileno())

@@ -2,8 +2,8 @@
 
 On the same host, the holder sends the file itself (`handover.py`). From another host, the value is fetched over a
 separate TCP connection (`ticket_port.py`), or from a node that has copied it (`fanout.py`). If that port cannot be
-reached, the holder saves the value in the store. Calls do without the store: their values then come as *pieces* in
-messages, and so do those of a client, which has no port, and those behind a cut link. If the holder itself cannot be
+reached, the value comes as *pieces* in messages. So does the rest of a value whose connection has broken, and so do the
+values of a client, which has no port, and those behind a cut link or ssh. If the holder itself cannot be
 reached, a node with the store and with several networks fetches the value and passes it on.
 
 A value that is offered to the store is received straight into a file of the store, and is forwarded to waiting clients
@@ -26,11 +26,13 @@ from typing import Protocol
 
 from meshflow.errors import MeshflowError
 from meshflow.event_log import log_problem
-from meshflow.ids import NO_NODE, NodeId, RunId, is_calls
+from meshflow.ids import NO_NODE, NodeId, RunId
+from meshflow.network.streams import Window
 from meshflow.protocol.blob_messages import AskBlob, BlobAt
 from meshflow.protocol.inspection_messages import TEST_VALUE, TEST_VALUE_BYTES
 from meshflow.protocol.structs import Struct, field
 from meshflow.system.memory_file import MemoryFile, write_memory_file
+from meshflow.system.platforms import IS_LINUX
 from meshflow.values import handover, transfer
 from meshflow.values.fanout import Fanout
 from meshflow.values.ticket_port import AT_ONCE, TicketPort
@@ -43,8 +45,8 @@ _DIRECT_ASKS = 2
 answer of a node with a copy, the holder is asked again."""
 
 _PIECE_BYTES = 256 * 1024
-_WINDOW_BYTES = 8 * _PIECE_BYTES
-"""So much is requested ahead, so that the link is busy while pieces are encrypted and written."""
+_MIN_WINDOW_BYTES = 2 * _PIECE_BYTES
+"""At least so much is requested ahead, so that the link is busy while a piece is encrypted and written."""
 
 _SILENT_ASKS = 5
 """Pieces are requested again after this number of pauses without one, for each value that shares the link."""
@@ -53,9 +55,6 @@ _CRAWL_ASKS, _CRAWL_BYTES = 6, 1_000_000
 """Blobs *crawl* if all from one node have brought less than this within this number of pauses."""
 
 _SLOW_S = 30.0
-
-_CLOSED_S = 600.0
-"""For this time, a port that could not be reached is not tried again."""
 
 _MAX_FORWARDS = AT_ONCE // 2
 """An arriving value is forwarded to this number of clients, each of which occupies a thread. Further clients wait."""
@@ -111,6 +110,7 @@ class _BlobRequest(Struct, frozen=False):
     referrer: NodeId = NO_NODE
     """The node that has the blob for certain, if `holder` only has a copy."""
     is_flexible: bool = True
+    is_prefetch: bool = False
     ask_count: int = 0
     break_count: int = 0
     retry_timer: asyncio.TimerHandle | None = None
@@ -123,6 +123,7 @@ class _BlobRequest(Struct, frozen=False):
     """The pieces that have arrived."""
     asked_bytes: int = 0
     """The end of the pieces that were requested."""
+    window: Window = field(default_factory=Window)
     followers: dict[tuple[NodeId, int], AskBlob] = field(default_factory=dict)
     """The requests of others for this blob, which are answered when it is here."""
 
@@ -225,11 +226,12 @@ class Exchange:
 
     # --- asking ---
 
-    def fetch(self, run: RunId, key: str, holder: NodeId, then: Then) -> None:
-        """Get a blob from its holder. None: the holder does not have it, but it may be in the store."""
-        if self._listener is None:
+    def fetch(self, run: RunId, key: str, holder: NodeId, then: Then, *, is_prefetch: bool = False) -> None:
+        """Get a blob from its holder. None: the holder does not have it, but it may be in the store. `is_prefetch` is
+        that of `AskBlob`."""
+        if self._listener is None and IS_LINUX:
             self._listen()
-        self._begin(_BlobRequest(holder, run, key, then))
+        self._begin(_BlobRequest(holder, run, key, then, is_flexible=not is_prefetch, is_prefetch=is_prefetch))
 
     def _listen(self) -> None:
         with suppress(OSError):  # Without the socket, blobs arrive as from other hosts.
@@ -276,17 +278,24 @@ class Exchange:
         if not request.is_arriving:
             self._send_ask(number, request, 0 if self._wants_pieces(request) else -1)
         elif request.file is not None and request.ask_count > _SILENT_ASKS * len(self._requests):
-            request.ask_count, request.asked_bytes = 0, len(request.file) + _PIECE_BYTES
-            self._send_ask(number, request, len(request.file))
+            self._ask_for_rest(number, request.file)
         request.retry_timer = self._loop.call_later(_RETRY_S, self._ask, number)
 
+    def _ask_for_rest(self, number: int, received: MemoryFile) -> None:
+        request = self._requests[number]
+        request.ask_count = 0
+        request.asked_bytes = len(received) + _PIECE_BYTES
+        self._send_ask(number, request, len(received))
+
     def _wants_pieces(self, request: _BlobRequest) -> bool:
-        is_closed = is_calls(request.run) and self._loop.time() < self._closed_until.get(request.holder, 0.0)
+        is_closed = request.break_count > 1 or self._loop.time() < self._closed_until.get(request.holder, 0.0)
         return is_closed or self._node.has_detour(request.holder)
 
     def _send_ask(self, number: int, request: _BlobRequest, start: int) -> None:
         how = (request.is_for_store, request.is_offered, request.origin, request.is_flexible, start)
-        self._node.send(request.holder, AskBlob(number, request.run, request.key, *how))
+        self._node.send(
+            request.holder, AskBlob(number, request.run, request.key, *how, is_prefetch=request.is_prefetch)
+        )
 
     def _turn_to(self, number: int, holder: NodeId) -> None:
         """Begin again, with this node."""
@@ -336,7 +345,7 @@ class Exchange:
         elif answer.copy:
             request.referrer = request.referrer or request.origin or sender
             self._turn_to(answer.number, answer.copy)
-        elif 0 < answer.size_bytes <= sys.maxsize:
+        elif 0 < answer.size_bytes <= sys.maxsize and not (request.is_prefetch and self._wants_pieces(request)):
             self._connect(request, answer)
         else:
             request.is_stored = answer.is_stored
@@ -355,7 +364,9 @@ class Exchange:
         request.ask_count, request.asked_bytes = 0, max(len(request.file), request.asked_bytes if piece.start else 0)
         if len(request.file) >= piece.size_bytes:
             self._complete(piece.number, request.file)
-        while request.asked_bytes < min(piece.size_bytes, len(request.file) + _WINDOW_BYTES):
+        request.window.note_arrival(len(piece.data), self._loop.time())
+        window_bytes = max(_MIN_WINDOW_BYTES, request.window.size_bytes(self._loop.time()))
+        while request.asked_bytes < min(piece.size_bytes, len(request.file) + window_bytes):
             self._send_ask(piece.number, request, request.asked_bytes)
             request.asked_bytes += _PIECE_BYTES
 
@@ -397,17 +408,22 @@ class Exchange:
             self._on_broken(number)
 
     def _on_broken(self, number: int) -> None:
-        """The blob has not arrived over its own connection."""
-        request, now = self._requests[number], self._loop.time()
-        self._closed_until = {holder: until for holder, until in self._closed_until.items() if until > now}
-        self._closed_until[request.holder] = now + _CLOSED_S
+        """The blob has not arrived over its own connection. A draft begins again, because its disk may be at fault."""
+        request = self._requests[number]
         request.break_count += 1
-        if request.break_count > _DIRECT_ASKS or (request.referrer and not is_calls(request.run)):
-            self._complete(number, None)
+        if not request.moved_bytes:
+            now = self._loop.time()
+            self._closed_until = {holder: until for holder, until in self._closed_until.items() if until > now}
+            self._closed_until[request.holder] = now + transfer.CLOSED_S
+        received = None if request.arrival is None else request.arrival.received
+        if not received:
+            self._turn_to(number, request.holder)
             return
-        # If a part has arrived, the port works, and the holder of an offered blob may have no other way to the store.
-        request.is_for_store = not is_calls(request.run) and not (request.moved_bytes and self._is_offered(request.key))
-        self._turn_to(number, request.holder)
+        request.end()
+        request.connection = None
+        request.file = received
+        self._ask_for_rest(number, received)
+        request.retry_timer = self._loop.call_later(_RETRY_S, self._ask, number)
 
     # --- giving ---
 
@@ -428,7 +444,7 @@ class Exchange:
         elif ask.key == TEST_VALUE:
             with suppress(OSError):  # No descriptor is left.
                 self._offer(sender, ask, write_memory_file([bytes(TEST_VALUE_BYTES)]))
-        elif ask.is_for_store and (not ask.is_offered or self._is_waiting_for_store(ask.key)):
+        elif ask.is_for_store and not ask.is_offered:
             self._node.send(sender, BlobAt(ask.number))
         elif ask.is_flexible and (arriving := self._arriving(ask.key)) is not None:
             arriving.followers[sender, ask.number] = ask
@@ -465,11 +481,6 @@ class Exchange:
         """Tell an asker to turn to a node with a copy; empty: to wait."""
         self._node.send(asker, BlobAt(ask.number, copy=copy, is_pending=not copy))
 
-    def _is_waiting_for_store(self, key: str) -> bool:
-        """Whether this node could not fetch a blob, and has asked its holder to save it in the store. If that holder
-        then offers the blob to this node, the two would wait for each other."""
-        return any(request.is_for_store and request.key == key for request in self._requests.values())
-
     def _on_fetched(self, sender: NodeId, ask: AskBlob, memory_file: MemoryFile | None) -> None:
         del self._busy[sender, ask.number]
         if memory_file is None:
@@ -482,7 +493,7 @@ class Exchange:
             self._put_into_store(sender, ask)
         elif ask.start >= 0:
             self._send_piece(sender, ask, memory_file, ask.start)
-        elif handover.send(sender, ask.number, memory_file):
+        elif IS_LINUX and handover.send(sender, ask.number, memory_file):
             return
         elif ask.is_flexible and len(memory_file) <= _PIECE_BYTES:
             self._send_piece(sender, ask, memory_file, 0)
@@ -513,11 +524,7 @@ class Exchange:
         try:
             port, ticket, key = self._port.offer(memory_file, partial(self._fanout.ended, ask.key, sender))
         except OSError as problem:
-            way = "in messages" if ask.is_flexible else "through the store"
-            log_problem(f"large values go to other hosts {way}, because no port can be opened: {problem}")
-            if ask.is_flexible:
-                self._send_piece(sender, ask, memory_file, 0)
-            else:
-                self._put_into_store(sender, ask)
+            log_problem(f"large values go to other hosts in messages, because no port can be opened: {problem}")
+            self._send_piece(sender, ask, memory_file, 0)
             return
         self._node.send(sender, BlobAt(ask.number, len(memory_file), port, ticket, key))

@@ -17,6 +17,7 @@ from functools import partial
 
 from meshflow.protocol.structs import Struct
 from meshflow.system.memory_file import MemoryFile
+from meshflow.system.platforms import IS_LINUX
 from meshflow.values.transfer import KEY_BYTES, TICKET_BYTES, Arrival, Connection
 
 AT_ONCE = 8
@@ -56,6 +57,11 @@ class TicketPort:
         self._senders = ThreadPoolExecutor(AT_ONCE, "meshflow-send")
         self._sending: dict[Connection, None] = {}
 
+    @property
+    def is_open(self) -> bool:
+        """Whether a ticket is valid."""
+        return self._server is not None
+
     def offer(
         self, memory_file: MemoryFile | Arrival, then: Callable[[bool], object] = bool
     ) -> tuple[int, bytes, bytes]:
@@ -90,7 +96,8 @@ class TicketPort:
         server.setblocking(False)
         # Nodes send their ticket at once. With this option, such a connection is only accepted together with its
         # ticket.
-        server.setsockopt(socket.IPPROTO_TCP, socket.TCP_DEFER_ACCEPT, int(_TICKET_READ_S))
+        if IS_LINUX:
+            server.setsockopt(socket.IPPROTO_TCP, socket.TCP_DEFER_ACCEPT, int(_TICKET_READ_S))
         self._loop.add_reader(server, self._accept)
         return server
 

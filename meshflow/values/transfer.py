@@ -15,8 +15,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 
-from meshflow.system.memory_file import MemoryBuffer, MemoryFile
-from meshflow.system.platforms import IS_LINUX
+from meshflow.system.memory_file import MemoryFile
 
 TICKET_BYTES = 16
 """The size of the ticket. The receiver sends it first, to identify the transfer."""
@@ -31,6 +30,12 @@ NONCE_BYTES = 12
 _STALL_S = 10
 """If the other end accepts no data for this time, in seconds, or its host does not answer, it is regarded as dead. A
 sender may be silent for longer, because it may have many other transfers before this one."""
+
+CONNECT_S = 1.5
+"""A port that has not accepted a connection within this time counts as closed. TCP tries twice meanwhile."""
+
+CLOSED_S = 600.0
+"""For this time, the ports of such a node are not tried again."""
 
 _STEP_BYTES = 1024 * 1024
 """An arriving value is passed on to its readers and to the disk in steps of this size."""
@@ -85,6 +90,11 @@ class Arrival:
             file = MemoryFile(os.open(f"/proc/self/fd/{file.fileno}", os.O_RDONLY), len(file))
         self._publish(len(file))
         return file
+
+    @property
+    def received(self) -> MemoryFile | None:
+        """What has arrived, to continue after a break; None: it is in a draft."""
+        return None if self._is_draft else self._file
 
     def abort(self) -> None:
         """Let the readers fail, unless the value is complete."""
@@ -151,7 +161,7 @@ class Connection:
         ticket: bytes,
         key: bytes,
         size_bytes: int,
-        into: MemoryFile | MemoryBuffer | Arrival,
+        into: MemoryFile | Arrival,
     ) -> None:
         """Fetch a value of that size into an empty memory file.
 
@@ -179,11 +189,9 @@ class Connection:
                 self.received_bytes += size
 
     def _connect(self, peer: socket.socket, place: tuple[Any, ...]) -> None:
-        """Begin to connect, without waiting. The first write waits until the connection exists, and can be
-        interrupted."""
         self._peer = peer
-        peer.setblocking(not IS_LINUX)  # Other systems do not let a write wait.
-        with suppress(BlockingIOError):
+        peer.settimeout(CONNECT_S)
+        if not self.is_aborted:
             peer.connect(place)
         if self.is_aborted:
             raise ConnectionAbortedError("the transfer was cut before it began")
@@ -201,8 +209,6 @@ def _set_timeouts(peer: socket.socket) -> None:
     """Let the kernel measure the timeouts. Otherwise, Python would ask it before each piece whether the socket is
     ready."""
     peer.setblocking(True)
-    if not IS_LINUX:  # The other end is a tunnel, which has its own.
-        return
     peer.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, _TIMEVAL.pack(_STALL_S, 0))
     keep_alive(peer)
 

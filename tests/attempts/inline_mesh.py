@@ -18,7 +18,6 @@ import meshflow.attempts.earlier_calls  # Otherwise each fork would import these
 import meshflow.attempts.earlier_rows
 import meshflow.attempts.kept_rows  # noqa: F401
 from meshflow.attempts.attempt import AttemptEnd
-from meshflow.client.offline import OfflineMesh
 from meshflow.core.membership.membership_settings import MembershipSettings
 from meshflow.core.node import Node
 from meshflow.core.node_settings import NodeSettings
@@ -42,6 +41,7 @@ from meshflow.protocol.structs import replace
 from meshflow.sources import importer
 from meshflow.store.memory import MemoryStore
 from meshflow.testing.memory_host import MemoryClient, MemoryHost
+from tests.client.store_mesh import StoreMesh
 from tests.core.builders import ME, member
 
 PATIENCE_S = 120
@@ -60,7 +60,7 @@ class Signal(NamedTuple):
     arguments: dict
 
 
-class InlineMesh(OfflineMesh):
+class InlineMesh(StoreMesh):
     def __init__(self, folder):
         self.memory = MemoryStore()
         super().__init__(self.memory)

@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 
 from meshflow.client.load_task import LOADER, LoadTask, with_loader
-from meshflow.client.offline import OfflineMesh
 from meshflow.config.config import Config
 from meshflow.errors import WorkflowError
 from meshflow.flows.shipped_flow import ShippedFlow
@@ -21,6 +20,7 @@ from meshflow.protocol.requests import GetBlob, GetField
 from meshflow.protocol.software import Role
 from meshflow.session.runs.session import Session
 from meshflow.store.memory import MemoryStore
+from tests.client.store_mesh import StoreMesh
 
 SCRIPT = """
 import os, uuid
@@ -52,7 +52,7 @@ def loader_of(submission: Submission) -> LoadTask:
 
 @pytest.fixture
 def client() -> Iterator[Session]:
-    with Session(Config(), mesh=OfflineMesh(MemoryStore())) as session:
+    with Session(Config(), mesh=StoreMesh(MemoryStore())) as session:
         yield session
 
 

@@ -13,11 +13,14 @@ from meshflow.ids import NodeId, RunId
 from meshflow.network.limits import TransportSettings
 from meshflow.network.store_calls import StoreCalls
 from meshflow.network.transport import Transport
-from meshflow.protocol.client_messages import StoreAnswers, StoreAsk
+from meshflow.protocol.client_messages import AskStatus, StoreAnswers, StoreAsk
+from meshflow.protocol.member import Member
 from meshflow.protocol.requests import Answer, GetBlob, LoadRun, PutBlob
 from meshflow.store.base import Store
 from meshflow.store.memory import MemoryStore
 from meshflow.store.remote import RemoteStore, TooLargeForMesh
+from meshflow.version import BUILD
+from tests.client.statuses import bare_status
 from tests.network.loopback import KEY, LOOPBACK, OTHER_KEY, SETTINGS, node_id
 from tests.patience import PATIENCE_S
 from tests.store.contract import StoreContract, StoreFactory
@@ -47,8 +50,10 @@ class Holder:
             if not self._transport.has_more():
                 select.select([self._transport.fileno()], [], [], 0.01)
             for client, ask in self._transport.receive(100):
-                assert isinstance(ask, StoreAsk)
-                self._answer(client, ask)
+                if isinstance(ask, AskStatus):
+                    self._transport.send(client, bare_status(Member(node_id(1), self.address, build=BUILD)))
+                else:
+                    self._answer(client, ask)
         self._transport.close()
 
     def _answer(self, client: NodeId, ask: StoreAsk) -> None:

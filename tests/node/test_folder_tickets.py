@@ -19,7 +19,7 @@ class Step:
         self.answers = []
         self.tickets = FolderTickets(
             lambda: self.living,
-            lambda node: f"address of {node}",
+            lambda node, ticket, then: then(ticket._replace(host=f"address of {node}")),
             lambda node, ask: self.asks.append(ask),
             lambda attempt, call, ticket, error: self.answers.append((ticket, error)),
         )

@@ -25,7 +25,6 @@ import meshflow.processes.runner.loop_clock
 import meshflow.processes.runner.own_cleanup
 import meshflow.processes.runner.replay
 import meshflow.processes.runner.suspending  # noqa: F401
-from meshflow.client.offline import OfflineMesh
 from meshflow.core.membership.membership_settings import MembershipSettings
 from meshflow.core.node import Node
 from meshflow.core.node_settings import NodeSettings
@@ -46,6 +45,7 @@ from meshflow.protocol.task_calls import AWAIT_CALLS, END_CALLS
 from meshflow.store.memory import MemoryStore
 from meshflow.version import BUILD
 from tests.attempts.inline_mesh import Ended, run_attempt
+from tests.client.store_mesh import StoreMesh
 from tests.core.builders import member
 
 PATIENCE_S = 60
@@ -130,7 +130,7 @@ class Link:
         return answer.result
 
 
-class MemoryMesh(OfflineMesh):
+class MemoryMesh(StoreMesh):
     def __init__(self, folder):
         self.memory = MemoryStore()
         super().__init__(self.memory)

@@ -178,8 +178,9 @@ def test_unresponsive_store_is_bypassed_after_one_timeout(scope: CallScope, send
     sender.is_silent = True
     first = scope.submit(MAGNITUDE, -1)
     assert not first.done()
-    sender.now = sender.asks.deadline()
-    sender.flush_requests()
+    while not sender.asks.is_idle:
+        sender.now = sender.asks.deadline()
+        sender.flush_requests()
     assert first.result(0) == [1]
     assert scope.submit(MAGNITUDE, -1).result(0) == [1]
     assert len(sender.made) == 2

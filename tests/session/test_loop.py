@@ -23,6 +23,7 @@ from meshflow.session.calls.future import CallFuture
 from meshflow.session.connection import loop
 from meshflow.session.connection.call_results import CallFailed
 from meshflow.session.connection.loop import ClientLoop
+from meshflow.session.connection.route import Route
 from tests.patience import PATIENCE_S
 
 ABS = Function("abs", "abs")
@@ -47,7 +48,7 @@ def start() -> Iterator[Callable[..., ClientLoop]]:
     def begin(seeds: Callable[[], list[str]] = no_seeds) -> ClientLoop:
         key = make_key()
         me = new_node_id(Random(os.urandom(8)))  # Its door has a name that others on this host must not have.
-        started.append(ClientLoop(me, lambda: [key], seeds, [], TransportSettings()))
+        started.append(ClientLoop(me, Route(seeds, lambda: [key]), [], TransportSettings()))
         return started[-1]
 
     yield begin

@@ -97,7 +97,7 @@ def test_one_run_is_watched_by_id_and_several_by_watching_all_runs():
     mesh.now += WATCH_S
     mesh.turn()
     assert mesh.watched == [first, ALL_RUNS, third]
-    mesh.asks.broke(mesh.asks.home)
+    mesh.asks.broke(mesh.asks.home, mesh.now)
     mesh.rest()
     assert mesh.watched[3:] == [third]
 

@@ -3,10 +3,12 @@
 import math
 
 from meshflow.ids import RunId
+from meshflow.protocol.client_messages import AskStatus
+from meshflow.protocol.effects import Send
 from meshflow.protocol.outcome_adapter import ANSWERS_TOO_LARGE
 from meshflow.protocol.requests import GetBlob, LoadRun, PutBlob
-from meshflow.session.connection.store_requests import ANSWER_S
-from tests.client.asked_store import ALICE, BOB, AskedStore, member
+from meshflow.session.connection.store_requests import STORE_S
+from tests.client.asked_store import ALICE, BOB, TIMEOUT_S, AskedStore, member
 
 RUN = RunId("0" * 24)
 
@@ -34,11 +36,11 @@ def test_request_is_resent_after_node_disconnects_or_leaves():
     told = ask(mesh, "a")
     (lost,) = mesh.flush_requests()
     other = BOB if lost.to == ALICE else ALICE
-    mesh.asks.broke(other)
+    mesh.asks.broke(other, mesh.now)
     assert mesh.flush_requests() == []
-    mesh.asks.broke(lost.to)
+    mesh.asks.broke(lost.to, mesh.now)
     assert mesh.flush_requests() == [lost]
-    mesh.asks.set_members([member(other)])
+    mesh.set_members([member(other)])
     (again,) = mesh.flush_requests()
     assert again.to == other
     mesh.answer([again])
@@ -47,37 +49,44 @@ def test_request_is_resent_after_node_disconnects_or_leaves():
 
 def test_request_waits_until_node_is_available():
     mesh = AskedStore()
-    mesh.asks.set_members([])
+    mesh.set_members([])
     told = ask(mesh, "a")
     assert mesh.flush_requests() == []
-    assert mesh.asks.deadline() == mesh.now + ANSWER_S
-    mesh.asks.set_members([member(BOB)])
+    assert mesh.asks.deadline() == mesh.now + STORE_S
+    mesh.set_members([member(BOB)])
     assert mesh.asks.deadline() == 0.0
     mesh.answer()
     assert told == [(None,)]
 
 
-def test_unresponsive_or_storeless_node_is_skipped_for_next_request():
+def test_a_silent_node_is_asked_whether_it_is_there_and_then_left():
     mesh = AskedStore()
-    silent = ask(mesh, "a")
+    told = ask(mesh, "a")
     (first,) = mesh.flush_requests()
-    mesh.now += ANSWER_S
-    assert mesh.flush_requests() == []
-    assert silent == [None]
-    refused = ask(mesh, "b")
+    mesh.now += TIMEOUT_S / 2
+    assert mesh.flush_requests() == [Send(first.to, AskStatus(0))]
+    mesh.now += TIMEOUT_S / 2
     (second,) = mesh.flush_requests()
+    assert (second.message, told) == (first.message, [])
     assert second.to != first.to
+    mesh.now += TIMEOUT_S
+    mesh.flush_requests()
+    assert told == [None]
+
+
+def test_a_request_fails_only_when_every_node_has_refused_it():
+    mesh = AskedStore()
     mesh.refuse = lambda ask: "it is away"
-    mesh.answer([second])
-    assert refused == [None]
-    assert mesh.asks.home == first.to
+    told = ask(mesh, "a")
+    mesh.answer()
+    assert (told, len(mesh.asked)) == ([None], 2)
 
 
 def test_nodes_with_direct_store_access_are_preferred():
     mesh = AskedStore()
-    mesh.asks.set_members([member(ALICE, has_store=False), member(BOB)])
+    mesh.set_members([member(ALICE, has_store=False), member(BOB)])
     assert mesh.asks.home == BOB
-    mesh.asks.set_members([member(ALICE, has_store=False)])
+    mesh.set_members([member(ALICE, has_store=False)])
     assert mesh.asks.home == ALICE
 
 

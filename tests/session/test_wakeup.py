@@ -3,7 +3,7 @@
 import os
 import select
 
-from meshflow.session.connection.loop import Wakeup
+from meshflow.system.waiting import Wakeup
 
 
 def rings(wakeup: Wakeup) -> bool:

@@ -100,6 +100,46 @@ with meshflow.Client(connect="ssh://login") as client:
     print(failed.retry().wait().value)
 """
 
+CALLS = """
+import asyncio
+import random
+
+import meshflow
+from meshflow import task, workflow
+from meshflow.session.runs import results
+from tools.text import loud
+
+
+def make(seed, size):
+    return {"data": bytearray(random.Random(seed).randbytes(size)), "more": random.Random(0).randbytes(size)}
+
+
+def sizes(*values):
+    return [len(each["data"]) for each in values]
+
+
+async def main():
+    async with meshflow.AsyncClient(connect="ssh://login") as client:
+        return await client.submit(loud, "async")
+
+
+with meshflow.Client(connect="ssh://login") as client:
+    print(client.gather(client.map(loud, ["a", "b"])))
+    for size in (100_000, 3_000_000):
+        value = make(1, size)
+        made = client.submit(make, 1, size)
+        print(client.submit(sizes, value, made).result() == [size] * 2, made.result() == value)
+        value["data"][0] ^= 1
+        found = client.map(lambda at, given: given["data"][at], [0, 1], given=value)
+        print(client.gather(found) == [*value["data"][:2]])
+    print(client.options(cache=True).submit(make, 2, 400_000).result() == make(2, 400_000))
+    results.FETCHED_BYTES = 0
+    print(client.submit(workflow(lambda: task(make)(3, 1_000_000))).result() == make(3, 1_000_000))
+with meshflow.Executor(connect="ssh://login") as pool:
+    print(list(pool.map(abs, [-1, -2])))
+print(asyncio.run(main()))
+"""
+
 BUSY = """
 import time
 
@@ -198,6 +238,14 @@ def _survey(laptop: Laptop, lab1: Host) -> str:
     laptop.write("survey.py", SURVEY.replace("FOLDER", folder))
     assert "reporting" in laptop.run(f"meshflow submit survey.py folder={folder} --follow")[0]
     return folder
+
+
+@on("darwin", "win32")
+def test_calls_take_and_give_large_values(laptop: Laptop) -> None:
+    laptop.write("calls.py", CALLS)
+    output, errors = laptop.run("calls.py")
+    assert output.splitlines() == ["['A', 'B']", *["True True", "True"] * 2, "True", "True", "[1, 2]", "ASYNC"]
+    assert not errors
 
 
 @on("linux", "win32")

@@ -154,7 +154,7 @@ def test_value_in_another_network_comes_through_a_gateway(monkeypatch: pytest.Mo
 
 @pytest.mark.usefixtures("_far_apart")
 @pytest.mark.parametrize("trouble", ["no way to the port", "damaged on the way", "the holder dies"])
-def test_failed_fetch_falls_back_to_store(monkeypatch: pytest.MonkeyPatch, trouble: str) -> None:
+def test_failed_fetch_falls_back_to_pieces(monkeypatch: pytest.MonkeyPatch, trouble: str) -> None:
     async def story(holder: Node, other: Node) -> None:
         def fail(
             route: transfer.Connection,
@@ -171,8 +171,8 @@ def test_failed_fetch_falls_back_to_store(monkeypatch: pytest.MonkeyPatch, troub
 
         real = transfer.Connection.receive
         monkeypatch.setattr(transfer.Connection, "receive", fail)
-        assert await other.fetched_from(holder, "a") is None
-        assert holder.stored == ([] if trouble == "the holder dies" else ["a"])
+        assert await other.fetched_from(holder, "a") == (None if trouble == "the holder dies" else DATA)
+        assert holder.stored == []
 
     play(story)
 
@@ -257,24 +257,41 @@ def test_node_with_store_fetches_and_stores_blob_for_another_node(
 
 
 @pytest.mark.usefixtures("_far_apart")
-def test_mutually_unreachable_nodes_do_not_deadlock(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The holder can put it into the store only through the other one, which asks it to, for it cannot fetch it."""
-
+def test_a_blob_reaches_the_store_in_pieces_if_no_port_can_be_reached(monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(*_: object) -> None:
         raise ConnectionRefusedError
 
     monkeypatch.setattr(transfer.Connection, "receive", fail)
 
     async def story(holder: Node, other: Node) -> None:
-        monkeypatch.setattr(
-            holder, "put_into_store", lambda run, key, then: holder.exchange.offer_to_store(run, key, other.id, then)
-        )
-        assert await other.fetched_from(holder, "a") is None
         given: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         holder.exchange.offer_to_store(RUN, "a", other.id, given.set_result)
-        assert await asyncio.wait_for(given, PATIENCE_S) is False
+        assert await asyncio.wait_for(given, PATIENCE_S) is True
+        assert other.stored == ["a"]
 
     play(story)
+
+
+@pytest.mark.usefixtures("_far_apart")
+def test_a_broken_connection_is_continued_in_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
+    arrived_bytes = len(DATA) // 2
+    starts = []
+
+    def break_off(route, host, port, ticket, key, size_bytes, into):
+        into.append(memoryview(DATA)[:arrived_bytes])
+        route.received_bytes = arrived_bytes
+        raise ConnectionResetError
+
+    async def story(holder: Node, other: Node) -> None:
+        send = holder.send
+        monkeypatch.setattr(
+            holder, "send", lambda node, at: (starts.extend([at.start] if at.data else []), send(node, at))
+        )
+        assert await other.fetched_from(holder, "a") == DATA
+
+    monkeypatch.setattr(transfer.Connection, "receive", break_off)
+    play(story)
+    assert min(starts) == arrived_bytes
 
 
 def test_invalid_request_number_does_not_break_later_fetches() -> None:

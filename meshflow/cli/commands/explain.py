@@ -11,6 +11,7 @@ from meshflow.cli.base import (
     open_reader,
     output_option,
     user_options,
+    with_connect,
 )
 from meshflow.cli.completion import runs
 from meshflow.cli.listings import show_reason, show_users
@@ -64,7 +65,7 @@ def explain(reference: str, output: str) -> None:
         if record is not None and not task:
             show_users(record, "  ")
         if debug:
-            click.echo(f"  to debug: {click.style(debug, bold=True)}")
+            click.echo(f"  to debug: {click.style(with_connect(debug), bold=True)}")
 
 
 def _debug_command(run: RunHandle, task: str) -> str:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from meshflow.cli.base import command, echo, hint, mesh_options, open_client, open_reader, output_option
+from meshflow.cli.base import command, echo, hint, mesh_options, open_client, open_reader, output_option, with_connect
 from meshflow.cli.completion import runs
 from meshflow.cli.follow import progress_of
 from meshflow.cli.named_runs import named_run
@@ -182,4 +182,5 @@ def _no_output_message(record: RunRecord, task: str | None, attempt: int | None)
         return text
     ended = "was cancelled" if record.state is State.CANCELLED else record.state.value
     reason = f": {first}" if (first := read_outcome(record).summary) else ""
-    return f"{text}, which {ended}{reason}\n  more: meshflow status {record.run}"
+    more = with_connect(f"meshflow status {record.run}")
+    return f"{text}, which {ended}{reason}\n  more: {more}"

@@ -19,6 +19,7 @@ from meshflow.cli.base import (
     output_option,
     selected_user,
     user_options,
+    with_connect,
 )
 from meshflow.cli.completion import runs
 from meshflow.cli.listings import (
@@ -192,7 +193,7 @@ def show_run(
         _task_table(rows)
     if chosen is not None:
         shown = sum([id(task) in chosen for dag in view.dags.values() for task in dag.tasks if not task.instances])
-        echo(f"and {view.task_count - shown} more tasks: meshflow status --all {view.run}")
+        echo(with_connect(f"and {view.task_count - shown} more tasks: meshflow status --all {view.run}"))
 
 
 def _task_table(rows: Sequence[tuple[str, ...]]) -> None:

@@ -27,6 +27,7 @@ from meshflow.dependencies.versions import Versions
 from meshflow.errors import MeshflowError
 from meshflow.fingerprints import fingerprint
 from meshflow.fingerprints.digest import digest_of
+from meshflow.ids import NodeId
 from meshflow.interpreter import process_environment
 from meshflow.pickling import buffers
 from meshflow.pickling.pickler import dump_parts, dumps
@@ -92,7 +93,7 @@ class CallCache:
     are stored in parts."""
 
     def __init__(
-        self, store: StoreRequests, send: Callable[[Sequence[Call], bytes], None], max_bytes: int = MAX_BYTES
+        self, store: StoreRequests[NodeId], send: Callable[[Sequence[Call], bytes], None], max_bytes: int = MAX_BYTES
     ) -> None:
         self._store = store
         self._send = send

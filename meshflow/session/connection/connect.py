@@ -4,7 +4,7 @@ import os
 import random
 import re
 import socket
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -18,7 +18,8 @@ from meshflow.network.key_ring import KeyRing
 from meshflow.network.mesh_key import MeshKey
 from meshflow.protocol.member import Destination, Member
 from meshflow.session.connection.mesh import Link, Mesh, NoMesh
-from meshflow.system.platforms import IS_LINUX, NeedsLinux, require_linux
+from meshflow.session.connection.route import Route
+from meshflow.system.platforms import IS_LINUX, NeedsLinux
 
 if TYPE_CHECKING:
     from meshflow.config.config import Config
@@ -43,12 +44,8 @@ def open_mesh(
         BadKey, UnsafeKeyFile, BadFolder: the key of the mesh cannot be read.
     """
     mesh = settings.mesh
-    requested, tunnel = connect or mesh.connect, None
-    if requested.startswith(SSH_PREFIX):
-        from meshflow.session.connection.tunnel import Tunnel
-
-        tunnel = Tunnel(requested.removeprefix(SSH_PREFIX).rstrip("/"), mesh.name, mesh.timeout_s)
-    addresses, keys = (tunnel.addresses, tunnel.keys) if tunnel else _own_sources(mesh, requested, environ)
+    requested = connect or mesh.connect
+    route = _route_to(mesh, requested, environ)
 
     def limits() -> "TransportSettings":
         from meshflow.network.limits import TransportSettings  # Importing ZeroMQ takes 40 ms; "no mesh" needs none.
@@ -56,25 +53,36 @@ def open_mesh(
         return TransportSettings(max_message_bytes=settings.limits.max_message_bytes)
 
     def dial(address: Destination) -> Link:
-        return tunnel.link(address, dial_directly) if tunnel else dial_directly(address)
+        from meshflow.session.connection.routed_link import RoutedLink
 
-    def dial_directly(address: Destination) -> Link:
-        from meshflow.network.client_connection import ClientConnection
-
-        key, *others = keys()
-        return ClientConnection(new_node_id(random.SystemRandom()), key, address, limits(), others=others)
+        return RoutedLink(route, address, limits())
 
     def start_loop(members: Sequence[Member], max_out: int | None, names: Mapping[str, str]) -> "ClientLoop":
-        require_linux("AsyncClient")
         from meshflow.session.connection.loop import ClientLoop
 
         me = new_node_id(random.SystemRandom())
-        return ClientLoop(me, keys, addresses, members, limits(), max_out, names, tunnel)
+        return ClientLoop(me, route, members, limits(), max_out, names, mesh.timeout_s)
 
     def advice() -> str:
         return _ssh_advice(requested) if requested else _up_advice(state_path(mesh.name, environ))
 
-    return kind(dial, addresses, start_loop, timeout_s=mesh.timeout_s, tunnel=tunnel, advice=advice)
+    return kind(
+        dial,
+        route.addresses,
+        start_loop,
+        timeout_s=mesh.timeout_s,
+        route=route,
+        advice=advice,
+        max_message_bytes=settings.limits.max_message_bytes,
+    )
+
+
+def _route_to(mesh: MeshSettings, requested: str, environ: Mapping[str, str]) -> Route:
+    if not requested.startswith(SSH_PREFIX):
+        return _direct_route(mesh, requested, environ)
+    from meshflow.session.connection.tunnel import Tunnel
+
+    return Tunnel(requested.removeprefix(SSH_PREFIX).rstrip("/"), mesh.name, mesh.timeout_s)
 
 
 def _ssh_advice(requested: str) -> str:
@@ -99,10 +107,8 @@ def _up_advice(state: Path) -> str:
     return ""
 
 
-def _own_sources(
-    mesh: MeshSettings, requested: str, environ: Mapping[str, str]
-) -> tuple[Callable[[], list[str]], Callable[[], tuple[MeshKey, ...]]]:
-    """The functions that return the current addresses and keys from the settings and files of this host."""
+def _direct_route(mesh: MeshSettings, requested: str, environ: Mapping[str, str]) -> Route:
+    """It has the current addresses and keys from the settings and files of this host."""
     if not IS_LINUX:
         raise _NotOverSsh(str(NeedsLinux("a mesh without ssh")))
     runtime = runtime_folder(mesh.name, environ)
@@ -126,7 +132,7 @@ def _own_sources(
             ring.reload()  # The keys may change while a client is running.
         return ring.keys
 
-    return addresses, keys
+    return Route(addresses, keys)
 
 
 def _shared_addresses(state: Path) -> list[str]:

@@ -1,139 +1,114 @@
-"""Gets a large value from the mesh into a program, in the way in which nodes get it (`values/exchange.py`).
+"""Gets a large value from the mesh for a thread that waits, as calls and nodes get theirs (`values/exchange.py`).
 
-A node on this host sends the file itself, so the value is in memory once. From another host it comes over a connection
-of its own. If this fails, it is read from the store in messages.
+Each download has a loop of its own, so it also works in the callback of a future, and holds up no call. If no node
+gives the value, it is read from the store.
 """
 
 import socket
+import threading
 import time
 from collections.abc import Sequence
-from contextlib import ExitStack, closing, suppress
+from concurrent.futures import Future
+from contextlib import closing, suppress
 from typing import TYPE_CHECKING
 
-from meshflow.errors import PeerError
-from meshflow.ids import RunId, workflow_of
-from meshflow.network.address import Address, parse_address
-from meshflow.network.problems import Unreachable
+from meshflow.ids import NodeId, RunId, workflow_of
+from meshflow.network.streams import POLL_S, SILENCE_S
 from meshflow.protocol import parts
-from meshflow.protocol.blob_messages import AskBlob, BlobAt
-from meshflow.protocol.client_messages import AskStatus, PendingResult
+from meshflow.protocol.client_messages import PendingResult
 from meshflow.protocol.member import Member
 from meshflow.protocol.records import Value
 from meshflow.protocol.requests import GetBlob
-from meshflow.store.base import Store, perform_steps
-from meshflow.system.memory_file import MemoryBuffer, MemoryFile, write_memory_file
-from meshflow.system.platforms import IS_LINUX
-from meshflow.values import handover
-from meshflow.values.transfer import Connection
+from meshflow.store.base import perform_steps
+from meshflow.system.memory_file import MemoryFile, write_memory_file
 
 if TYPE_CHECKING:
-    from meshflow.session.connection.mesh import Dial
-    from meshflow.session.connection.tunnel import Tunnel
+    from meshflow.session.connection.loop import ClientLoop
+    from meshflow.session.connection.mesh import Mesh
 
-_POLL_S = 0.005
-"""The pause between two polls of the socket for files."""
-
-_RESEND_S = 1.0
-_SILENT_S = 10.0
-"""A node that sends nothing for this time is given up. As long as it answers, it may take any time."""
+_FIRST_ANSWER_S = 10.0
+"""A node that has not answered at all within this time is given up."""
 
 
-class Fetcher:
-    """Fetches values from the living `members`, or from the `store`."""
+def fetch(mesh: "Mesh", run: RunId, value: Value, producer: str = "") -> bytes | MemoryFile | None:
+    """A value of this run; None: it no longer exists. `producer` is the name of the node that has made it, and may
+    still have it in memory.
 
-    def __init__(self, dial: "Dial", members: Sequence[Member], store: Store, tunnel: "Tunnel | None" = None) -> None:
-        self._dial = dial
-        self._members = members
-        self._store = store
-        self._tunnel = tunnel
+    Raises:
+        MemoryError: there is no room for it.
+        StoreError, NoMesh: the store does not answer.
+    """
+    members = mesh.living()
+    host = socket.gethostname()
+    first = [each for each in members if each.id == value.holder or (each.name, each.host) == (producer, host)]
+    store_nodes = sorted((each for each in members if each.has_store), key=lambda each: each.host != host)
+    found = Download(mesh, run, value.blob, value.size_bytes).from_any([*first, *store_nodes[:1]])
+    return _read_store(mesh, workflow_of(run), value.blob) if found is None else found
 
-    def fetch(self, run: RunId, value: Value, producer: str = "") -> bytes | MemoryFile | None:
-        """A value of this run; None: it no longer exists. `producer` is the name of the node that has made it, and may
-        still have it in memory.
 
-        Raises:
-            MemoryError: there is no room for it.
-            StoreError, NoMesh: the store does not answer.
-        """
-        members, host = self._members, socket.gethostname()
-        first = [each for each in members if each.id == value.holder or (each.name, each.host) == (producer, host)]
-        store_nodes = sorted((each for each in members if each.has_store), key=lambda each: each.host != host)
-        for member in dict.fromkeys(first + store_nodes[:1]):
-            answer = self._request(member, AskBlob(1, run, value.blob, is_for_store=False))
-            found = self._receive(*answer, Connection()) if isinstance(answer, tuple) else answer
-            if found is not None and len(found) == value.size_bytes:
-                return found
-            if member.id == value.holder and answer is not None:
-                self._request(member, AskBlob(1, run, value.blob, is_for_store=True))
-        return self._read(workflow_of(run), value.blob)
+def prefetch(mesh: "Mesh", result: PendingResult, aborted: threading.Event) -> MemoryFile | None:
+    """A result that the store is still saving; None: the download has failed, or was aborted."""
+    members = mesh.living()
+    local = [each for each in members if each.id == result.producer and each.host == socket.gethostname()]
+    download = Download(mesh, result.run, result.key, result.size_bytes, aborted, is_prefetch=True)
+    return download.from_any(local or [each for each in members if each.id == result.node])
 
-    def prefetch(self, result: PendingResult, over: Connection, *, as_bytes: bool) -> bytes | MemoryFile | None:
-        """A result that the store is still saving; None: the download has failed, or `over` was aborted. `as_bytes`:
-        the value must not occupy a descriptor.
 
-        Raises:
-            MemoryError, OSError: there is no room for the value.
-        """
-        local = [each for each in self._members if each.id == result.producer and each.host == socket.gethostname()]
-        for member in local or [each for each in self._members if each.id == result.node]:
-            answer = self._request(member, AskBlob(1, result.run, result.key, False, is_prefetch=True), over)
-            found = self._receive(*answer, over, as_bytes=as_bytes) if isinstance(answer, tuple) else answer
-            if found is not None and len(found) == result.size_bytes:
-                return found.flatten() if as_bytes and isinstance(found, MemoryFile) else found
+class Download:
+    """That of one blob. It ends within `POLL_S` after `aborted` is set."""
+
+    def __init__(
+        self,
+        mesh: "Mesh",
+        run: RunId,
+        key: str,
+        size_bytes: int,
+        aborted: threading.Event | None = None,
+        *,
+        is_prefetch: bool = False,
+    ) -> None:
+        self._mesh = mesh
+        self._run = run
+        self._key = key
+        self._size_bytes = size_bytes
+        self._aborted = aborted or threading.Event()
+        self._is_prefetch = is_prefetch
+
+    def from_any(self, members: Sequence[Member]) -> MemoryFile | None:
+        """The blob from the first of these nodes that gives it."""
+        if not members:
+            return None
+        with closing(self._mesh.start_loop()) as loop:
+            for node in dict.fromkeys(each.id for each in members):
+                found = self._from(loop, node)
+                if found is not None and len(found) == self._size_bytes:
+                    return found
         return None
 
-    def _read(self, run: RunId, key: str) -> bytes | MemoryFile | None:
-        (answer,) = self._store.perform([GetBlob(run, key)])
-        if (head := parts.parse_head(answer)) is None:
-            return answer if isinstance(answer, bytes) else None
-        try:
-            file = _new_file()
-            return _content(file) if perform_steps(self._store, parts.read(run, head, file.append)) else None
-        except OSError as problem:
-            raise MemoryError(f"there is no room for a result of {head.size_bytes} bytes: {problem}") from problem
+    def _from(self, loop: "ClientLoop", node: NodeId) -> MemoryFile | None:
+        arrived: Future[MemoryFile | None] = Future()
 
-    def _request(
-        self, member: Member, request: AskBlob, over: Connection | None = None
-    ) -> MemoryFile | tuple[str, BlobAt] | None:
-        """The file, or the address at which the node has answered and its answer; None: the node is gone, or
-        `over` was aborted."""
-        with ExitStack() as stack, suppress(Unreachable, PeerError):
-            link, listener = stack.enter_context(closing(self._dial(member.destination))), None
-            with suppress(OSError):  # Without the socket, the value arrives as from another host.
-                listener = stack.enter_context(handover.listen(link.me)) if IS_LINUX else None
-            received_at = send_at = time.monotonic()
-            while (now := time.monotonic()) - received_at < _SILENT_S and not (over and over.is_aborted):
-                if now >= send_at:
-                    link.send(request)
-                    link.send(AskStatus(0))
-                    send_at = now + _RESEND_S
-                message = link.receive(_POLL_S)
-                if isinstance(message, BlobAt):
-                    return link.address, message
-                received_at = received_at if message is None else now
-                if listener is not None and (peer := handover.accept(listener)) is not None:
-                    peer.setblocking(True)
-                    if (received := handover.receive(peer)) is not None:
-                        return received[1]
-        return None
+        def begin() -> None:
+            exchange = loop.transfers().exchange
+            exchange.fetch(self._run, self._key, node, arrived.set_result, is_prefetch=self._is_prefetch)
 
-    def _receive(
-        self, address: str, answer: BlobAt, over: Connection, *, as_bytes: bool = False
-    ) -> bytes | MemoryFile | None:
-        with ExitStack() as stack, suppress(OSError, ValueError, OverflowError):
-            if answer.size_bytes:
-                file = MemoryBuffer() if as_bytes else _new_file()
-                at = Address(parse_address(address).host, answer.port)
-                if self._tunnel is not None:
-                    at = parse_address(stack.enter_context(closing(self._tunnel.forward(str(at)))).address)
-                over.receive(at.host, at.port, answer.ticket, answer.key, answer.size_bytes, file)
-                return _content(file)
+        began_at = time.monotonic()
+        loop.soon(begin)
+        while not self._aborted.is_set():
+            with suppress(TimeoutError):
+                return arrived.result(POLL_S)
+            heard_at = loop.ping(node)
+            if time.monotonic() >= (heard_at + SILENCE_S if heard_at > began_at else began_at + _FIRST_ANSWER_S):
+                break
         return None
 
 
-def _new_file() -> MemoryFile | MemoryBuffer:
-    return write_memory_file([]) if IS_LINUX else MemoryBuffer()
-
-
-def _content(file: MemoryFile | MemoryBuffer) -> bytes | MemoryFile:
-    return file.getvalue() if isinstance(file, MemoryBuffer) else file
+def _read_store(mesh: "Mesh", run: RunId, key: str) -> bytes | MemoryFile | None:
+    (answer,) = mesh.perform([GetBlob(run, key)])
+    if (head := parts.parse_head(answer)) is None:
+        return answer if isinstance(answer, bytes) else None
+    try:
+        file = write_memory_file([])
+        return file if perform_steps(mesh, parts.read(run, head, file.append)) else None
+    except OSError as problem:
+        raise MemoryError(f"there is no room for a result of {head.size_bytes} bytes: {problem}") from problem

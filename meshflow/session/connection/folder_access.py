@@ -1,12 +1,15 @@
 """How a client reads the folders of other hosts: for the dry run, `debug`, and the files of a run."""
 
 import os
-import threading
+import socket
 from collections.abc import Iterator, Sequence
+from concurrent.futures import Future
 from contextlib import closing, suppress
 from functools import partial
+from typing import TYPE_CHECKING
 
 from meshflow.errors import MeshflowError
+from meshflow.ids import NodeId
 from meshflow.network.address import Address, parse_address
 from meshflow.protocol.dependencies import Dependency
 from meshflow.protocol.folders import (
@@ -19,15 +22,19 @@ from meshflow.protocol.folders import (
     server_of,
     ticket_request,
 )
+from meshflow.protocol.member import Member
+from meshflow.protocol.stream_messages import FIRST_BUILD_WITH_STREAMS
 from meshflow.session.connection.inspection import ask, ask_hosts
 from meshflow.session.connection.mesh import Mesh
+from meshflow.values.transfer import CONNECT_S
 from meshflow.volumes.errors import VolumeFailed
 from meshflow.volumes.link_opener import link_opener
 from meshflow.volumes.run_folders import FolderAccess
 
+if TYPE_CHECKING:
+    from meshflow.session.connection.loop import ClientLoop
+
 _ANSWER_S = 20.0
-_FORWARD_S = 10.0
-"""The time within which a client uses a ticket."""
 _MAX_ASKED = 32
 
 
@@ -48,21 +55,36 @@ def ticket_for(mesh: Mesh, folder: BoundFolder) -> Ticket:
         with suppress(MeshflowError), closing(mesh.dial(member.destination)) as link:
             answer = ask(link, lambda number: ticket_request(number, folder, server), _ANSWER_S)
             if isinstance(answer, FolderAnswer) and answer.ticket is not None:
-                return _forwarded(mesh, answer.ticket._replace(host=parse_address(link.address).host))
+                return _reachable(mesh, member, answer.ticket._replace(host=parse_address(link.address).host))
             if isinstance(answer, FolderAnswer):
                 problem = refusal(folder, answer)
     raise VolumeFailed(problem)
 
 
-def _forwarded(mesh: Mesh, ticket: Ticket) -> Ticket:
-    if mesh._tunnel is None:
-        return ticket
-    port = mesh._tunnel.forward(str(Address(ticket.host, ticket.port)))
-    timer = threading.Timer(_FORWARD_S, port.close)
-    timer.daemon = True
-    timer.start()
-    address = parse_address(port.address)
-    return ticket._replace(host=address.host, port=address.port)
+def _reachable(mesh: Mesh, member: Member, ticket: Ticket) -> Ticket:
+    """The ticket itself if its port can be reached. Otherwise one for a stream over the node's own port."""
+    if member.build < FIRST_BUILD_WITH_STREAMS:
+        address = parse_address(mesh.route.local_address(str(Address(ticket.host, ticket.port))))
+        return ticket._replace(host=address.host, port=address.port)
+    if not mesh.route.is_remote:
+        with suppress(OSError), socket.create_connection((ticket.host, ticket.port), CONNECT_S):
+            return ticket
+    return _forward(mesh.start_loop(), member.id, ticket)
+
+
+def _forward(loop: "ClientLoop", node: NodeId, ticket: Ticket) -> Ticket:
+    """The loop carries the connection, and ends with it."""
+    forwarded: Future[Ticket] = Future()
+
+    def forward() -> None:
+        try:
+            forwarded.set_result(loop.transfers().streams.forward(node, ticket))
+        except OSError as problem:
+            forwarded.set_exception(VolumeFailed(f"no port can be opened for the files of a folder: {problem}"))
+        loop.close_after_transfers()
+
+    loop.soon(forward)
+    return forwarded.result()
 
 
 def _inspect(mesh: Mesh, host: str, wanted: Sequence[Dependency]) -> dict[Dependency, str]:

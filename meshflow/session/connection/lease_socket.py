@@ -4,7 +4,6 @@ Nothing here blocks. The name of the socket is in the abstract namespace of Unix
 processes of the same user can connect.
 """
 
-import select
 import socket
 import sys
 from collections.abc import Container, Sequence
@@ -18,6 +17,7 @@ from meshflow.protocol.structs import Struct, field
 from meshflow.system import packet_queue
 from meshflow.system.packet_queue import MAX_FILES, JobQueue, is_own
 from meshflow.system.shared_progress import Progress
+from meshflow.system.waiting import Poll
 
 _BACKLOG = 64
 
@@ -44,13 +44,16 @@ class Answer(Struct):
 class LeaseSocket:
     """The socket to which the leased processes of the client `me` connect. All sockets are registered in `poll`."""
 
-    def __init__(self, me: NodeId, poll: "select.poll") -> None:
+    def __init__(self, me: NodeId, poll: Poll, *, is_listening: bool = True) -> None:
+        """A client that shares its host with no node need not listen."""
         self.name = f"\0meshflow-{me}"
         self._poll = poll
-        self._listener = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
-        self._listener.bind(self.name)
-        self._listener.listen(_BACKLOG)
-        poll.register(self._listener, select.POLLIN)
+        self._listener: socket.socket | None = None
+        if is_listening:
+            self._listener = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
+            self._listener.bind(self.name)
+            self._listener.listen(_BACKLOG)
+            poll.register(self._listener.fileno())
         self._unidentified: dict[int, socket.socket] = {}
         """The accepted connections that have not named their lease yet, by descriptor."""
         self._connections: dict[int, _Connection] = {}
@@ -60,7 +63,7 @@ class LeaseSocket:
         """Accept new connections. Returns the leases whose processes have identified themselves since the last call.
         For each of them, `admit` or `disconnect` must be called. `ready` are the descriptors that the poll has
         returned."""
-        while self._listener.fileno() in ready:
+        while self._listener is not None and self._listener.fileno() in ready:
             try:
                 peer, _ = self._listener.accept()
             except OSError:
@@ -68,7 +71,7 @@ class LeaseSocket:
             peer.setblocking(False)
             if is_own(peer):
                 self._unidentified[peer.fileno()] = peer
-                self._poll.register(peer, select.POLLIN)
+                self._poll.register(peer.fileno())
             else:
                 peer.close()
         leases = []
@@ -188,7 +191,7 @@ class LeaseSocket:
         """Close the connection to a lease."""
         connection = self._connections.pop(lease, None)
         if connection is not None:
-            self._poll.unregister(connection.channel)
+            self._poll.unregister(connection.channel.fileno())
             connection.channel.close()
             connection.queue.close()
             connection.progress.sent()
@@ -199,4 +202,5 @@ class LeaseSocket:
             self.disconnect(lease)
         for peer in self._unidentified.values():
             peer.close()
-        self._listener.close()
+        if self._listener is not None:
+            self._listener.close()

@@ -21,7 +21,6 @@ import concurrent.futures.thread  # noqa: F401  # Transfers need it, and it cann
 import logging
 import math
 import os
-import select
 import socket
 import sys
 import threading
@@ -47,9 +46,9 @@ from meshflow.models import job_needs
 from meshflow.network.address import BadAddress, parse_address
 from meshflow.network.connections import SWEEPS, Connections, Target
 from meshflow.network.limits import TransportSettings
-from meshflow.network.mesh_key import MeshKey
-from meshflow.network.problems import Problems, WrongKey
+from meshflow.network.problems import Problem, Problems, Unreachable, WrongKey
 from meshflow.network.sockets import open_context
+from meshflow.network.streams import SILENCE_S
 from meshflow.network.wakeups import Wakeups
 from meshflow.pickling.buffers import files
 from meshflow.protocol.blob_messages import AskBlob, BlobAt
@@ -58,6 +57,7 @@ from meshflow.protocol.effects import Effect, Send
 from meshflow.protocol.member import Member, Status
 from meshflow.protocol.messages import Message
 from meshflow.protocol.records import RunRecord
+from meshflow.protocol.stream_messages import NO_PORT, StreamMessage
 from meshflow.protocol.structs import replace
 from meshflow.protocol.wire import decode_message, encode_message
 from meshflow.session.connection.call_cache import CallCache, KeyedCall
@@ -67,18 +67,19 @@ from meshflow.session.connection.held_results import HeldResults, Remake
 from meshflow.session.connection.lease_socket import LeaseSocket
 from meshflow.session.connection.mesh import SHORT_ID
 from meshflow.session.connection.references import HeldResult
-from meshflow.session.connection.store_requests import ANSWER_S, StoreRequests
+from meshflow.session.connection.route import Route
+from meshflow.session.connection.store_requests import StoreRequests, store_nodes
 from meshflow.session.connection.subscriptions import HostedSubscriptions, Step, Subscription
 from meshflow.session.connection.task_slot import TaskSlot
 from meshflow.session.connection.uploads import PREFIX, Uploads
 from meshflow.session.connection.waiters import OnPending, RunWaiters
 from meshflow.sources import notebook
 from meshflow.system.users import current_user
+from meshflow.system.waiting import Poll, Wakeup
 from meshflow.views.output import ChunkDecoder
 
 if TYPE_CHECKING:
     from meshflow.session.connection.transfers import Transfers
-    from meshflow.session.connection.tunnel import Tunnel
 
 _STATUS_S = 1.0
 """The interval at which a node is asked for the living members while there are open calls, and at which keys are
@@ -88,7 +89,7 @@ _WARN_AFTER = 5
 """After this number of failed checks, the program is warned that its calls cannot run."""
 
 _GONE_AFTER = 10
-"""After this number of failed checks, transfers are given up, and a closed client ends."""
+"""After this number of failed checks, a closed client ends."""
 
 _ALIVE_S = 5.0
 """The interval at which nodes are shown that their values are still needed."""
@@ -105,6 +106,9 @@ be in a callback of the program."""
 _LAST_OUTPUT_S = 1.0
 """The maximum time, in seconds, that a closing client waits for the last output of its calls."""
 
+_LAST_SAVE_S = 10.0
+"""The same for the results that its cache saves."""
+
 _LAST_POLL_MS = 20
 
 _OUTPUT_DELAY_S = 0.1
@@ -120,50 +124,52 @@ _Action = Callable[[], Sequence[Effect | EndLease] | None]
 
 
 class ClientLoop:
-    """Makes calls and waits as the client `me`, until it is closed. `members` are the last known members. `seeds`
-    returns addresses at which nodes may be found if no member answers. `max_out` is that of `CallerSettings`."""
+    """Makes calls and waits as the client `me`, until it is closed. `members` are the last known members. If none
+    of them answers, it asks the addresses of the `route`. `max_out` is that of `CallerSettings`."""
 
     def __init__(
         self,
         me: NodeId,
-        keys: Callable[[], Sequence[MeshKey]],
-        seeds: Callable[[], Sequence[str]],
+        route: Route,
         members: Sequence[Member],
         settings: TransportSettings,
         max_out: int | None = None,
         names: Mapping[str, str] = MappingProxyType({}),
-        tunnel: "Tunnel | None" = None,
+        timeout_s: float = 5.0,
     ) -> None:
         caller_settings = _caller_settings(settings.max_message_bytes, max_out)
-        self._poll = select.poll()
-        self._lease_socket = LeaseSocket(me, self._poll)
+        self._poll = Poll()
+        self._lease_socket = LeaseSocket(me, self._poll, is_listening=not route.is_remote)
         self._uploads = Uploads(me)
         leases = self._lease_socket
         self._caller = Caller(me, caller_settings, leases.name, leases, self._uploads.serialize, CallProjects())
         self._results = HeldResults(me, self)
         self._transfers: Transfers | None = None
+        self._transfers_number = 0
+        """The number by which the poll reports the transfers."""
         self._transfer_messages: list[Effect] = []
         self._is_step_due = self._is_lingering = self._is_nested = False
+        self._is_for_transfers = False
         self._alive_at = -math.inf
-        self._requests = StoreRequests(me)
+        self._requests = StoreRequests(self._store_nodes, timeout_s, settings.max_message_bytes, route.busy_at)
         self._waiters = RunWaiters(self._requests)
         self._subscriptions = HostedSubscriptions(self._requests)
         self._cache = CallCache(self._requests, self.send_now, settings.max_message_bytes - MARGIN_BYTES)
         self._needs_store = False
         """Whether the waiters, subscriptions or cache need the store. Most programs only make calls."""
-        self._find_keys, self._keys = keys, tuple(keys())
-        self._seeds = seeds
+        self._route = route
+        self._keys = tuple(route.keys())
         self._me = me
         self._settings = settings
         self._context, self._wakeups, self._problems = open_context(settings), Wakeups(), Problems()
-        self._tunnel = tunnel
-        route = tunnel.route if tunnel else str
+        self._sockets_number = self._poll.register_selector(self._wakeups.selector)
         self._connections = Connections(
-            me, self._keys, settings, self._context, self._wakeups, self._problems, self._on_frames, route
+            me, self._keys, settings, self._context, self._wakeups, self._problems, self._on_frames, route.local_address
         )
         self._inbox: deque[_Action] = deque()
         self._received: list[tuple[NodeId, Message]] = []
         """The messages from nodes in this turn."""
+        self._heard_at: dict[NodeId, float] = {}
         self._decoder = ChunkDecoder()
         self._told: dict[str, None] = {}
         self._wakeup = Wakeup()
@@ -262,6 +268,11 @@ class ClientLoop:
         """Remove a subscription."""
         self._post(partial(self._subscriptions.unsubscribe, subscription))
 
+    def ping(self, node: NodeId) -> float:
+        """Ask a node for a sign of life. Returns the monotonic time of its last one."""
+        self.soon(partial(self._ask_status, node))
+        return self._heard_at.get(node, -math.inf)
+
     def living(self) -> tuple[Member, ...]:
         """As `Mesh.living`."""
         return tuple(self._members)
@@ -290,6 +301,10 @@ class ClientLoop:
                 return
         atexit.unregister(self._stop)
         self._stop(None)
+
+    def close_after_transfers(self) -> None:
+        """Close as soon as nothing is on its way."""
+        self._is_for_transfers = True
 
     @property
     def is_own_thread(self) -> bool:
@@ -336,14 +351,15 @@ class ClientLoop:
             def send(node: NodeId, message: Message) -> None:
                 self._transfer_messages.append(Send(node, message))
 
-            self._transfers = Transfers(self._me, self._uploads.find, self._host_of, send)
-            self._poll.register(self._transfers, select.POLLIN)
+            is_remote = self._route.is_remote
+            self._transfers = Transfers(self._me, self._uploads.find, self._host_of, send, is_remote=is_remote)
+            self._transfers_number = self._poll.register_selector(self._transfers.selector)
         self._is_step_due = True
         return self._transfers
 
     def _host_of(self, node: NodeId) -> str:
         with suppress(BadAddress):
-            if node in self._addresses and self._unanswered_count <= _GONE_AFTER:
+            if node in self._addresses and self._unanswered_count * _STATUS_S <= SILENCE_S:
                 address = self._addresses[node]
                 return (self._connections.address_in_use(Target(address, node)) or parse_address(address)).host
         return ""
@@ -412,9 +428,7 @@ class ClientLoop:
     # --- the thread ---
 
     def _run(self) -> None:
-        poll = self._poll
-        poll.register(self._wakeup, select.POLLIN)
-        poll.register(self._wakeups.fileno(), select.POLLIN)
+        self._poll.register(self._wakeup.fileno())
         ready: Container[int] = ()
         try:
             while not self._is_closing:
@@ -422,6 +436,8 @@ class ClientLoop:
                 if self._is_lingering and (not self._results.is_holding or self._unanswered_count > _GONE_AFTER):
                     atexit.unregister(self._stop)
                     break
+                if self._is_for_transfers and not self.is_transferring:
+                    self.close()
                 ready = self._sleep()
             self._drain_output()
         finally:
@@ -430,6 +446,7 @@ class ClientLoop:
             self._slot.set_released(False)
             if self._transfers is not None:
                 self._transfers.close()
+                self._perform(self._transfer_messages)
             self._connections.close_all(self._settings.linger_s)
             self._wakeups.close()
             self._lease_socket.close()
@@ -451,7 +468,7 @@ class ClientLoop:
         kept, wait for it."""
         self._perform(self._caller.lease_supply.end_idle())
         began_at = time.monotonic()
-        while (waited_s := time.monotonic() - began_at) < ANSWER_S and (
+        while (waited_s := time.monotonic() - began_at) < _LAST_SAVE_S and (
             self._cache.is_saving or (self._caller.lease_supply.leases.are_ending and waited_s < _LAST_OUTPUT_S)
         ):
             self._run_once(self._poll_descriptors(_LAST_POLL_MS))
@@ -459,9 +476,9 @@ class ClientLoop:
     def _poll_descriptors(self, timeout_ms: int) -> set[int]:
         """Wait for at most this time. Returns the descriptors that are readable."""
         has_more = self._wakeups.has_more()
-        ready = {fileno for fileno, _ in self._poll.poll(0 if has_more else timeout_ms)}
+        ready = self._poll.wait(0 if has_more else timeout_ms)
         if has_more:
-            ready.add(self._wakeups.fileno())
+            ready.add(self._sockets_number)
         return ready
 
     def _settle_all(self) -> Sequence[Effect]:
@@ -491,7 +508,7 @@ class ClientLoop:
 
     def _run_once(self, ready: Container[int]) -> None:
         self._read_inbox()
-        if self._wakeups.fileno() in ready:
+        if self._sockets_number in ready:
             self._wakeups.run(_RECEIVE_LIMIT)
             self._connections.settle()
         now = time.monotonic()
@@ -499,6 +516,7 @@ class ClientLoop:
         # lost.
         self._serve_leases(ready, now)
         received, self._received = self._received, []
+        self._heard_at |= {sender: now for sender, _ in received}
         answers = [effect for sender, message in received for effect in self._handle(sender, message, now)]
         self._deliver()  # The program waits for the results, so they come before all messages.
         if self._transfers is not None:
@@ -512,7 +530,7 @@ class ClientLoop:
             self._check_keys(now)  # This comes first, because it may close sockets with unsent messages.
         for node in self._connections.broken():
             self._perform(self._caller.disconnected(node))
-            self._requests.broke(node)
+            self._requests.broke(node, now)
         asked = self._flush_requests(now) if self._needs_store or self._cache.is_due else ()
         self._perform([*answers, *asked, *self._caller.flush(now)])
         self._deliver()
@@ -525,7 +543,7 @@ class ClientLoop:
         self._slot.set_released(is_awaited or not self._caller.is_idle)
 
     def _step_transfers(self, transfers: "Transfers", ready: Container[int]) -> None:
-        if self._is_step_due or transfers.fileno() in ready or not transfers.exchange.is_idle:
+        if self._is_step_due or self._transfers_number in ready or not transfers.is_idle:
             self._is_step_due = False
             transfers.step()
         messages, self._transfer_messages = self._transfer_messages, []
@@ -538,14 +556,23 @@ class ClientLoop:
     def _flush_requests(self, now: float) -> Sequence[Effect]:
         self._cache.flush(now)
         # Request the pushes first, so that no event is lost between the read data and the first push.
-        asked = [*self._waiters.flush(now), *self._subscriptions.flush(now), *self._requests.flush(now)]
+        asked = [*self._waiters.flush(now), *self._subscriptions.flush(now)]
+        messages = self._requests.flush(now)
+        if (home := self._requests.home) is not None:
+            asked += [Send(home, message) for message in messages]
         self._needs_store = not (self._waiters.is_idle and self._subscriptions.is_idle and self._requests.is_idle)
         return asked
 
     @property
     def _is_idle(self) -> bool:
         """Whether the client needs nothing from the mesh."""
-        return self._caller.is_idle and not (self._needs_store or self._results.is_holding or self._has_uploads)
+        has_values = self._results.is_holding or self._has_uploads or self.is_transferring
+        return self._caller.is_idle and not (self._needs_store or has_values)
+
+    @property
+    def is_transferring(self) -> bool:
+        """Whether values or files are on their way."""
+        return self._transfers is not None and not self._transfers.is_idle
 
     @property
     def _has_uploads(self) -> bool:
@@ -558,7 +585,7 @@ class ClientLoop:
             due = min(due, self._waiters.deadline(), self._subscriptions.deadline(), self._requests.deadline())
         if self._cache.is_due or self._is_step_due:
             return 0
-        if self._transfers is not None and not self._transfers.exchange.is_idle:
+        if self.is_transferring:
             max_s = _STEP_S
         return max(0, math.ceil(min(max_s, due - time.monotonic()) * 1000))
 
@@ -608,6 +635,8 @@ class ClientLoop:
         self._received.append((sender, message))
 
     def _handle(self, sender: NodeId, message: Message, now: float) -> Sequence[Effect]:
+        if self._needs_store:
+            self._requests.receive(sender, message, now)
         if isinstance(message, NodeStatus):
             self._status_node = sender
             self._names |= message.names | {member.id: member.name for member in message.members}
@@ -616,12 +645,12 @@ class ClientLoop:
                 self._results.rescue(leaving)
         elif isinstance(message, AskBlob | BlobAt):
             self.transfers().exchange.handle(sender, message)
-        elif isinstance(message, StoreAnswers):
-            self._requests.answered(message, now)
+        elif isinstance(message, StreamMessage) and message.port != NO_PORT:
+            self.transfers().streams.handle(sender, message)
         elif isinstance(message, Watched):
             self._waiters.receive(message, now)
             self._subscriptions.receive(message, now)
-        else:
+        elif not isinstance(message, StoreAnswers | StreamMessage):
             return self._caller.handle(sender, message, now)
         return ()
 
@@ -689,17 +718,25 @@ class ClientLoop:
         if not self._addresses or self._unanswered_count > 1:
             seeds: Sequence[str] = ()
             with suppress(UsageError, OSError):  # The folder with the addresses may be unreadable for now.
-                seeds = self._seeds()
+                seeds = self._route.addresses()
             for address in seeds:
-                self._connections.send(Target(address, None), encode_message(AskStatus(0)), is_urgent=False)
+                self._connections.send(Target(address, None), encode_message(AskStatus(0)), is_urgent=True)
         self._unanswered_count += 1
         if self._status_node not in self._addresses:
             self._status_node = next(iter(self._addresses), None)
         if self._status_node is not None:
-            self._perform([Send(self._status_node, AskStatus(0))])
+            self._ask_status(self._status_node)
             # A node that does not answer is asked last from now on.
             self._addresses[self._status_node] = self._addresses.pop(self._status_node)
             self._status_node = None
+
+    def _store_nodes(self) -> list[NodeId]:
+        return store_nodes(self._me, self._members)
+
+    def _ask_status(self, node: NodeId) -> None:
+        """The message replaces a connection that has stalled."""
+        if node in self._addresses:
+            self._connections.send(Target(self._addresses[node], node), encode_message(AskStatus(0)), is_urgent=True)
 
     def _update_members(self, members: Sequence[Member]) -> None:
         living = [each for each in members if each.status <= Status.SUSPECT and not each.is_outdated]
@@ -707,17 +744,18 @@ class ClientLoop:
         self._members, self._by_id = list(alive.values()), alive
         for node in [node for node in self._addresses if node not in alive]:
             self._connections.forget(Target(self._addresses.pop(node), node))
+            self._heard_at.pop(node, None)
         self._addresses.update((node, member.address) for node, member in alive.items())
         for member in (each for each in self._members if each.further_hosts):
             self._connections.set_further(Target(member.address, member.id), member.addresses[1:])
-        host = socket.gethostname()
+        host = None if self._route.is_remote else socket.gethostname()
         self._caller.lease_supply.set_local([member.id for member in self._members if member.host == host])
         self._caller.set_members(self._members)
-        self._requests.set_members(self._members)
+        self._requests.check_home(time.monotonic())
 
     def _check_keys(self, now: float) -> None:
         self._keys_checked_at = now
-        keys = tuple(self._find_keys())
+        keys = tuple(self._route.keys())
         if keys != self._keys:
             self._keys = keys
             self._connections.use_keys(keys)
@@ -725,12 +763,12 @@ class ClientLoop:
     def _warn(self) -> None:
         """Warn the program once that its calls cannot run, with the reason."""
         if self._unanswered_count == _WARN_AFTER:
-            problems = [problem.error for problem in self._problems.drain()[-1:]]
+            problems = [self._explain(problem) for problem in self._problems.drain()[-1:]]
             _LOG.warning(
                 "%s", "; ".join(map(str, ["the program waits for the mesh, of which no node answers", *problems]))
             )
             for problem in problems:
-                if isinstance(problem, WrongKey) and self._tunnel is None:  # A broken tunnel looks the same.
+                if isinstance(problem, WrongKey):
                     self._fail_waiters(problem)
         self._warn_of_needs()
         coming = {queue for member in self._members for queue in member.pool_queues}
@@ -749,6 +787,10 @@ class ClientLoop:
                 served or "there is none",
                 self._about_guests(constraints),
             )
+
+    def _explain(self, problem: Problem) -> Exception:
+        error = problem.error
+        return self._route.explain(error, problem.where) if isinstance(error, Unreachable) else error
 
     def _warn_of_needs(self) -> None:
         """Say it once if calls wait that fit no node, or none beside the task that has made them."""
@@ -773,38 +815,6 @@ class ClientLoop:
     def _about_guests(self, constraints: Constraints) -> str:
         matters = constraints.needs_permanent_node and any(each.is_guest or each.pools for each in self._members)
         return "; ephemeral nodes get a call with at_most_once only if it has a duration" if matters else ""
-
-
-class Wakeup:
-    """A descriptor that becomes readable when `set` is called. Any thread may call it at any time, even after the
-    wakeup was closed: another file may have the same descriptor number by then, and is not touched."""
-
-    def __init__(self) -> None:
-        """Raises OSError: no descriptors are left."""
-        self._fileno = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
-        self._lock = threading.RLock()  # The garbage collector may call `set` at any moment.
-
-    def fileno(self) -> int:
-        """The descriptor to wait for; -1 once closed."""
-        return self._fileno
-
-    def set(self) -> None:
-        """Wake the waiting thread. If no thread is waiting, the next wait ends at once."""
-        with self._lock:
-            if self._fileno >= 0:
-                os.eventfd_write(self._fileno, 1)
-
-    def clear(self) -> None:
-        """Make the descriptor unreadable until the next `set`."""
-        with suppress(BlockingIOError):
-            os.eventfd_read(self._fileno)
-
-    def close(self) -> None:
-        """Close the descriptor."""
-        with self._lock:
-            if self._fileno >= 0:
-                os.close(self._fileno)
-                self._fileno = -1
 
 
 def _caller_settings(max_message_bytes: int, max_out: int | None) -> CallerSettings:

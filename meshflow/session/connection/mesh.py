@@ -3,8 +3,8 @@
 Invariants:
 1. A client depends on no single node. If its node is gone or silent, the next one that answers replaces it, and the
    request is repeated. All requests to a store may be repeated.
-2. A client waits at most `timeout_s` for any message of a node. If no node answers, it raises `NoMesh`. If a node is
-   there but its store is busy, the client waits up to `_STORE_S`.
+2. Requests to the store follow the rule of `store_requests.py`. If no node answers, not even on a new connection, the
+   client raises `NoMesh`.
 3. Pushes that arrive while the client waits for an answer are kept, up to `_MAX_PUSH_COUNT`. Followers read missing
    ones from the store.
 4. A mesh with outdated nodes gets no work and no requests to its store. Its nodes can be listed and stopped.
@@ -14,37 +14,37 @@ import math
 import socket
 import time
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
-from meshflow.errors import PeerError, StoreUnavailable, UsageError
+from meshflow.errors import PeerError, StoreError, StoreUnavailable, UsageError
 from meshflow.ids import NodeId, RunId
 from meshflow.moved import former_names
-from meshflow.network.problems import MessageTooLarge, Unreachable, WrongKey
+from meshflow.network.limits import TransportSettings
+from meshflow.network.problems import ConnectionLost, Silent, Unreachable, WrongKey
 from meshflow.protocol.client_messages import (
     AskStatus,
     Drain,
     Draining,
     Health,
     NodeStatus,
-    StoreAnswers,
-    StoreAsk,
     Watched,
 )
 from meshflow.protocol.member import Destination, Member, Status, upgrade_steps
 from meshflow.protocol.messages import Message
 from meshflow.protocol.records import Value
-from meshflow.protocol.requests import Answer, ListNodes, RegisterNode, Request
+from meshflow.protocol.requests import Answer, FindFile, ListNodes, PutFile, RegisterNode, Request
+from meshflow.session.connection.route import Route
+from meshflow.session.connection.store_requests import NoNodeAnswers, StoreRequests
 from meshflow.store.base import NoPrimary, Store, through_election
-from meshflow.store.remote import AskTooLarge, RemoteStore
+from meshflow.store.remote import perform_valid
 from meshflow.views.nodes import NodeReport, lost_members, node_reports
 from meshflow.views.replicas import missing_majority
 
 if TYPE_CHECKING:
-    from meshflow.session.connection.downloads import Fetcher
     from meshflow.session.connection.loop import ClientLoop
-    from meshflow.session.connection.tunnel import Tunnel
     from meshflow.system.memory_file import MemoryFile
 
 
@@ -57,9 +57,6 @@ it takes descriptors for each."""
 
 _QUEUE = "workflow"
 """The queue of runs that are submitted without a queue."""
-
-_STORE_S = 30.0
-"""The maximum time for an answer of the store, for a store with many writers or a slow disk."""
 
 _MAX_PUSH_COUNT = 10_000
 
@@ -132,8 +129,9 @@ class Mesh:
         timeout_s: float,
         now: Callable[[], float] = time.monotonic,
         sleep: Callable[[float], None] = time.sleep,
-        tunnel: "Tunnel | None" = None,
+        route: Route | None = None,
         advice: Callable[[], str] = str,
+        max_message_bytes: int = TransportSettings().max_message_bytes,
     ) -> None:
         self.now = now
         """The clock of this client, in monotonic seconds."""
@@ -146,14 +144,12 @@ class Mesh:
         """For a client that knows by other means whether its node is alive. Called in place of raising `NoMesh`; unless
         the function raises, the client tries again."""
         self._dial = dial
-        self._tunnel, self._is_original = tunnel, True
+        self.route = route or Route()
+        self._is_original = True
+        self._max_message_bytes = max_message_bytes
         self._addresses, self._advice = addresses, advice
         self._start_loop = start_loop
         self._timeout_s = timeout_s
-        self._store_deadline = 0.0
-        """The time until which the client waits for busy stores."""
-        self._has_node = False
-        """Whether a node has answered during the last batch, if only to say that its store does not."""
         self._link: Link | None = None
         self._address: Destination = ""
         self._number = 0
@@ -162,7 +158,7 @@ class Mesh:
         self._names: dict[str, str] = {}
         self._looked_up: dict[NodeId, None] = {}
         self._pushes: deque[Watched] = deque(maxlen=_MAX_PUSH_COUNT)
-        self._store = RemoteStore(_StoreCall(self), self._store_addresses)
+        self._requests = StoreRequests(self._known_addresses, timeout_s, max_message_bytes, self.route.busy_at)
 
     def connect(self) -> None:
         """Find a node that answers, unless the current node still does.
@@ -193,10 +189,10 @@ class Mesh:
         self._address = ""
 
     def end(self) -> None:
-        """Close the connection for good. If it goes through ssh and is no clone, this ends its clones too."""
+        """Close the connection for good. Unless it is a clone, this also ends the route that its clones use."""
         self.close()
-        if self._tunnel is not None and self._is_original:
-            self._tunnel.close()
+        if self._is_original:
+            self.route.close()
 
     def check_versions(self) -> None:
         """Raises:
@@ -209,28 +205,14 @@ class Mesh:
             raise OutdatedNodes(self._upgrade_steps)
 
     @property
-    def _is_over_ssh(self) -> bool:
-        return self._tunnel is not None
-
-    @property
     def has_chosen_host(self) -> bool:
         """Whether the user has named the one host through which this client connects."""
-        return self._tunnel is not None or len(self._addresses()) == 1
+        return self.route.is_remote or len(self._addresses()) == 1
 
     def nearest_host(self) -> str:
         """This host if it has a node; otherwise the host of the first node that has answered."""
         own = socket.gethostname()
-        return own if self._tunnel is None and any(each.host == own for each in self.living()) else self._first_host
-
-    def check_calls(self) -> None:
-        """Raises:
-        UsageError: no plain calls are made through this connection.
-        """
-        if self._tunnel is not None:
-            raise UsageError(
-                f"a client over ssh makes no plain calls, which would end with its connection to {self._tunnel.host}; "
-                "use client.map_durable(function, values), or run this program there"
-            )
+        return own if not self.route.is_remote and any(each.host == own for each in self.living()) else self._first_host
 
     def start_loop(self, max_out: int | None = None) -> "ClientLoop":
         """Start the loop that makes calls and waits for runs. At most `max_out` calls run at the same time; None: as
@@ -253,8 +235,9 @@ class Mesh:
             timeout_s=self._timeout_s,
             now=self.now,
             sleep=self.sleep,
-            tunnel=self._tunnel,
+            route=self.route,
             advice=self._advice,
+            max_message_bytes=self._max_message_bytes,
         )
         mesh._is_original, mesh.on_silence, mesh._first_host = False, self.on_silence, self._first_host
         mesh._members |= self._members
@@ -322,19 +305,30 @@ class Mesh:
         """
         while True:
             self.check_versions()
-            self._store_deadline, self._has_node = self.now() + _STORE_S, False
             try:
-                return through_election(lambda: self._perform_once(requests), self.now, self.sleep)
-            except StoreUnavailable as problem:
-                if self._has_node:
-                    raise
+                return self._perform_or_reconnect(requests)
+            except NoNodeAnswers as problem:
                 if self.on_silence is None:
                     raise NoMesh(f"no node of the mesh answers any more: {problem}", self._advice()) from problem
             self.on_silence()
 
+    def _perform_or_reconnect(self, requests: Sequence[Request]) -> list[Answer]:
+        """A connection is silent for good if this computer has slept, or has got another address."""
+        perform = partial(through_election, partial(self._perform_once, requests), self.now, self.sleep)
+        try:
+            return perform()
+        except NoNodeAnswers as problem:
+            self.close()
+            try:
+                self._address, self._link = self._find()
+            except NoMesh:
+                raise problem from None
+        self.generation += 1
+        return perform()
+
     def _perform_once(self, requests: Sequence[Request]) -> list[Answer]:
         try:
-            return self._store.perform(requests)
+            return perform_valid(self._ask_store, requests, only_local=(PutFile, FindFile))
         except NoPrimary as problem:
             status = self._request_status() if self._link is not None else None
             if status is not None and (reason := missing_majority(status)):
@@ -438,39 +432,64 @@ class Mesh:
                 links.pop(node).close()
 
     def fetch(self, run: RunId, value: Value, producer: str = "") -> "bytes | MemoryFile | None":
-        """A large value, as from `Fetcher.fetch`."""
-        return self._fetcher().fetch(run, value, producer)
+        """A large value, as from `downloads.fetch`."""
+        from meshflow.session.connection.downloads import fetch
 
-    def _fetcher(self) -> "Fetcher":
-        from meshflow.session.connection.downloads import Fetcher
-
-        return Fetcher(self._dial, self.living(), self, self._tunnel)
+        return fetch(self, run, value, producer)
 
     # --- the node in use ---
 
-    def ask_store(self, address: Destination, ask: StoreAsk) -> StoreAnswers:
-        """Send a request to the store of the node at `address`, and return its answer. This node is used from now on.
-
-        Raises:
-            StoreUnavailable: it does not answer.
-            AskTooLarge: the request is too large for a message.
-        """
-        link = self._use(address)
+    def _ask_store(self, requests: Sequence[Request]) -> list[Answer]:
+        """Send and receive for `StoreRequests` until these have ended. The node that answers is used from now on."""
+        if not requests:
+            return []
+        ended: list[Sequence[Answer] | StoreError | None] = []
+        self._current()
+        self._requests.move_to(self._address, self.now())
+        self._requests.ask(requests, lambda answers, _: ended.append(answers), self.now(), ended.append)
         try:
-            link.send(ask)
-        except MessageTooLarge as problem:
-            raise AskTooLarge(problem.size_bytes, problem.max_bytes) from problem
-        answers = self._store_answers(link, ask.number)
-        if answers is None and self._link is None:
-            # The connection broke. This also happens when the node changes its key, and then it is still there.
-            link = self._use(address)
-            link.send(ask)
-            answers = self._store_answers(link, ask.number)
-        if answers is not None:
-            self._has_node = True
-            return answers
-        self.close()
-        raise StoreUnavailable(f"no answer from '{address}' within {self._timeout_s:g} s")
+            self._send_requests()
+            while not ended:
+                self._receive_answers()
+                self._send_requests()
+        finally:
+            if not ended:
+                self._requests.close(self.now())
+                self.close()  # The rest of a large answer may be on its way.
+        (outcome,) = ended
+        if isinstance(outcome, StoreError):
+            raise outcome
+        assert outcome is not None
+        return [*outcome]
+
+    def _send_requests(self) -> None:
+        messages = self._requests.flush(self.now())
+        if self._requests.needs_new_connection:
+            self._requests.needs_new_connection = False
+            self.close()
+            if not self._requests.is_idle:
+                with suppress(NoMesh):  # The line may come back.
+                    self.route.addresses()
+        for message in messages:
+            assert self._requests.home is not None
+            self._use(self._requests.home).send(message)
+
+    def _receive_answers(self) -> None:
+        wait_s = max(0.0, self._requests.deadline() - self.now())
+        if self._link is None:
+            self.sleep(wait_s)
+            return
+        address = self._address
+        try:
+            message = self._link.receive(wait_s)
+        except (Unreachable, PeerError) as problem:
+            self.close()
+            self._requests.broke(address, self.now(), is_refused=not isinstance(problem, ConnectionLost | Silent))
+            return
+        if isinstance(message, Watched):
+            self._pushes.append(message)
+        if message is not None:
+            self._requests.receive(address, message, self.now())
 
     def _current(self) -> Link:
         """The link to the current node; if there is none, to the first node that answers."""
@@ -496,13 +515,6 @@ class Mesh:
         members = (each.destination if place < _AT_ONCE else each.address for place, each in enumerate(self.living()))
         known = [self._address, *members, *self._addresses()]
         return list(dict.fromkeys(address for address in known if address))
-
-    def _store_addresses(self) -> Iterator[Destination]:
-        """The same addresses for requests to the store. The current node comes first, because looking for others takes
-        as long as a request to it."""
-        if in_use := self._address:
-            yield in_use
-        yield from (address for address in self._known_addresses() if address != in_use)
 
     def _find(self) -> tuple[Destination, Link]:
         """Send a request to all known addresses at the same time, and use the first node that answers."""
@@ -566,32 +578,6 @@ class Mesh:
                 return message
         return None
 
-    def _store_answers(self, link: Link, number: int) -> StoreAnswers | None:
-        """The answer of a node's store. After half of the timeout, the node is asked whether it is still there.
-
-        Raises:
-            StoreUnavailable: the node answers, but its store does not.
-        """
-        received_at = self.now()
-        deadline = max(self._store_deadline, received_at + self._timeout_s)
-        has_asked = False
-        while self.now() < deadline:
-            silent_at = received_at + self._timeout_s * (1.0 if has_asked else 0.5)
-            message = self._receive(link, max(0.0, silent_at - self.now()))
-            if isinstance(message, StoreAnswers) and message.number == number:
-                return message
-            if message is not None:
-                received_at, has_asked = self.now(), False
-            elif has_asked or link is not self._link:
-                return None
-            else:
-                link.send(AskStatus(self._next_number()))
-                has_asked = True
-            if isinstance(message, Watched):
-                self._pushes.append(message)
-        self._has_node = True
-        raise StoreUnavailable(f"the node at '{self._address}' is there, but its store does not answer")
-
     def _update_members(self, status: NodeStatus) -> None:
         # A node that has replaced another one at its address may never have heard of that one.
         taken = {each.addresses for each in status.members if each.status <= Status.SUSPECT}
@@ -604,19 +590,6 @@ class Mesh:
     def _next_number(self) -> int:
         self._number += 1
         return self._number
-
-
-class _StoreCall:
-    """The function that `RemoteStore` calls. It uses the current node, or the next one."""
-
-    def __init__(self, mesh: Mesh) -> None:
-        self._mesh = mesh
-
-    def __call__(self, holder: Destination, ask: StoreAsk, /) -> StoreAnswers:
-        return self._mesh.ask_store(holder, ask)
-
-    def close(self) -> None:
-        self._mesh.close()
 
 
 def _connection_error(

@@ -1,13 +1,15 @@
 """A mesh whose runs can be read also while none of its nodes is up: from the store of this host.
 
 Invariant: without a node, a request that would write fails as in every other mesh. The exceptions are for the runs
-of `meshflow run`.
+of `meshflow run`, and for Lightflow's functions (`may_write`).
 """
 
 import os
 import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
+from typing import NoReturn
 
 from meshflow.config.config import Config
 from meshflow.protocol.client_messages import Watched
@@ -17,7 +19,7 @@ from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import READS, Answer, AskStop, LoadRun, PauseRun, Request
 from meshflow.session.connection.connect import local_store, open_mesh
 from meshflow.session.connection.mesh import Mesh, NoMesh
-from meshflow.store.base import Store
+from meshflow.store.base import Store, through_election
 from meshflow.views.nodes import NodeReport
 
 
@@ -40,7 +42,7 @@ class OwnStore:
         """As `Store.perform`, if it `exists`."""
         with self._lock:
             assert self._store is not None
-            return self._store.perform(requests)
+            return through_election(partial(self._store.perform, requests))
 
     def close(self) -> None:
         """Close it, if it was opened."""
@@ -53,6 +55,7 @@ class OfflineMesh(Mesh):
     """It uses the nodes whenever one answers, and otherwise reads `own_store`."""
 
     own_store: OwnStore
+    may_write = False
     _silent: Sequence[Destination] | None = None
     """The addresses at which no node has answered. They are tried again when they have changed."""
 
@@ -94,11 +97,12 @@ class OfflineMesh(Mesh):
         mesh = super().clone()
         assert isinstance(mesh, OfflineMesh)
         mesh.own_store, mesh._silent = self.own_store, self._silent
+        mesh.may_write = self.may_write
         return mesh
 
     def perform(self, requests: Sequence[Request]) -> list[Answer]:
         """As in the base class. Requests that only read need no node."""
-        if all(isinstance(each, READS) for each in requests) and self.is_offline:
+        if (self.may_write or all(isinstance(each, READS) for each in requests)) and self.is_offline:
             return self.own_store.perform(requests)
         if requests and all(map(self._is_for_foreground_run, requests)):
             return self.own_store.perform(requests)
@@ -145,3 +149,16 @@ def open_offline(config: Config, connect: str | None = None) -> Mesh:
     assert isinstance(mesh, OfflineMesh)
     mesh.own_store = OwnStore(lambda: None if connect else local_store(config, os.environ, create=False))
     return mesh
+
+
+def without_nodes(open_store: Callable[[], Store], *, may_write: bool = False) -> Mesh:
+    """A mesh that looks for no node, and only has this store."""
+    mesh = OfflineMesh(refuse_dial, list, timeout_s=0.0)
+    mesh.own_store = OwnStore(open_store)
+    mesh.may_write = may_write
+    return mesh
+
+
+def refuse_dial(address: object) -> NoReturn:
+    """The `dial` of a mesh without nodes."""
+    raise NoMesh(f"no node is up; '{address}' was not asked")

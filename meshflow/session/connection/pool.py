@@ -14,7 +14,6 @@ from meshflow.errors import UsageError
 from meshflow.ids import RunId
 from meshflow.protocol.records import RunRecord
 from meshflow.session.connection.mesh import Mesh, NoMesh
-from meshflow.system.platforms import IS_LINUX
 
 if TYPE_CHECKING:
     from concurrent.futures import Future
@@ -72,7 +71,7 @@ class Connections:
     def wait_in_loop(self, run: RunId, on_pending: "OnPending | None" = None) -> "Future[RunRecord] | None":
         """The record of a run as soon as it has ended, for threads without their own connection. None: this thread must
         subscribe itself."""
-        if IS_LINUX and self.current() is self.shared:
+        if self.current() is self.shared:
             with suppress(NoMesh):  # Subscriptions wait until there is a node again.
                 return self.loop().wait(run, on_pending)
         return None
@@ -93,6 +92,7 @@ class SharedMesh:
 
     def __init__(self, mesh: Mesh) -> None:
         self.now, self.sleep = mesh.now, mesh.sleep
+        self.route = mesh.route
         self._mesh = mesh
         self._capacity = Semaphore(_MAX_COUNT)
         self._free: list[Mesh] = []

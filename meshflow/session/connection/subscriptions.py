@@ -11,7 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from meshflow.errors import StoreUnavailable
-from meshflow.ids import RunId, flow_run_id, workflow_of
+from meshflow.ids import NodeId, RunId, flow_run_id, workflow_of
 from meshflow.protocol.client_messages import Watch, Watched
 from meshflow.protocol.effects import Send
 from meshflow.protocol.records import RunRecord
@@ -323,7 +323,7 @@ class _Hosted(Struct, frozen=False):
 class HostedSubscriptions:
     """The subscriptions in the loop of a client, each until it is removed; `store` sends requests to the store."""
 
-    def __init__(self, store: "StoreRequests") -> None:
+    def __init__(self, store: "StoreRequests[NodeId]") -> None:
         self._store = store
         self._hosted: dict[Subscription, _Hosted] = {}
 

@@ -14,9 +14,12 @@ from pathlib import Path
 
 from meshflow.ids import NO_NODE, NodeId, RunId, calls_of
 from meshflow.protocol.blob_messages import AskBlob, BlobAt
+from meshflow.protocol.messages import Message
 from meshflow.protocol.records import Value
 from meshflow.system.memory_file import MemoryFile, write_memory_file
+from meshflow.system.platforms import IS_LINUX
 from meshflow.values.exchange import Exchange, Then
+from meshflow.values.port_streams import PortStreams
 from meshflow.values.shelf import Shelf, default_limit_bytes
 from meshflow.values.ticket_port import AT_ONCE
 
@@ -25,32 +28,39 @@ _MAX_FILES = 128
 
 class Transfers:
     """The transfers of the client `me`. `find_upload` returns its own blobs. `host_of` and `send` are those of an
-    `ExchangeHost`."""
+    `ExchangeHost`. `is_remote` is that of its route."""
 
     def __init__(
         self,
         me: NodeId,
         find_upload: Callable[[str], MemoryFile | None],
         host_of: Callable[[NodeId], str],
-        send: Callable[[NodeId, AskBlob | BlobAt], None],
+        send: Callable[[NodeId, Message], None],
+        *,
+        is_remote: bool,
     ) -> None:
         self._me = me
         self._run = calls_of(me)
         self._find_upload = find_upload
         self._host_of = host_of
         self._send = send
-        self._selector = selectors.EpollSelector()
-        self._loop = asyncio.SelectorEventLoop(self._selector)
+        self._is_remote = is_remote
+        self.selector = selectors.DefaultSelector()
+        """Something in it is ready when `step` has work. Unless the transfers are idle, that must also be called
+        regularly."""
+        self._loop = asyncio.SelectorEventLoop(self.selector)
+        self.streams = PortStreams("", self._loop, send, lambda node: not host_of(node))
         self.exchange = Exchange(me, None, self._loop, self)
-        self.shelf = Shelf(default_limit_bytes(), lambda: Path(tempfile.gettempdir()), self._loop, _MAX_FILES)
+        memory_bytes = default_limit_bytes() if IS_LINUX else 0  # Other systems have no files in memory.
+        self.shelf = Shelf(memory_bytes, lambda: Path(tempfile.gettempdir()), self._loop, _MAX_FILES)
         """The results that were saved from nodes that leave."""
         self._waiting: deque[tuple[Value, Then]] = deque()
         self._running_count = 0
 
-    def fileno(self) -> int:
-        """A descriptor that is readable when `step` has something to do. Unless the exchange is idle, it must also be
-        called regularly."""
-        return self._selector.fileno()
+    @property
+    def is_idle(self) -> bool:
+        """Whether nothing is on its way."""
+        return self.exchange.is_idle and self.streams.is_idle
 
     def step(self) -> None:
         """Do what is due."""
@@ -67,6 +77,7 @@ class Transfers:
     def close(self) -> None:
         """End all transfers, without an answer."""
         self.exchange.close()
+        self.streams.close()
         self.shelf.close()
         self._loop.close()
 
@@ -110,8 +121,8 @@ class Transfers:
         return self._host_of(node)
 
     def has_detour(self, node: NodeId) -> bool:
-        """Never: nobody passes on the messages of a client."""
-        return False
+        """Whether ssh passes on the messages."""
+        return self._is_remote
 
     def gateway_to(self, node: NodeId) -> NodeId:
         """None is needed: a client reaches the nodes that make its calls."""

@@ -16,7 +16,7 @@ from collections.abc import Callable, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING
 
-from meshflow.ids import RunId, workflow_of
+from meshflow.ids import NodeId, RunId, workflow_of
 from meshflow.protocol.client_messages import PendingResult, Watch, Watched
 from meshflow.protocol.effects import Send
 from meshflow.protocol.outcome_adapter import with_end
@@ -166,7 +166,7 @@ class Waiter:
 class RunWaiters:
     """The runs that the loop of a client waits for. Several futures may wait for one run."""
 
-    def __init__(self, store: "StoreRequests") -> None:
+    def __init__(self, store: "StoreRequests[NodeId]") -> None:
         self._store = store
         self._waiting: dict[RunId, tuple[Waiter, dict[Future[RunRecord], OnPending | None]]] = {}
         self._check_at = 0.0

@@ -261,7 +261,7 @@ class _Search:
         return [each for each in self._nodes if each.host == host]
 
     def _is_here(self, host: str) -> bool:
-        return host == socket.gethostname() and not self._mesh._is_over_ssh
+        return host == socket.gethostname() and not self._mesh.route.is_remote
 
     def _candidates(self) -> list[Member]:
         """One node of each host, the most likely hosts first."""

@@ -8,6 +8,7 @@ import warnings
 from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, suppress
+from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Protocol, TypedDict, Unpack
 
@@ -33,7 +34,8 @@ from meshflow.session.connection.mesh import Mesh
 from meshflow.session.connection.subscriptions import RunSubscription, Subscription
 from meshflow.session.connection.waiters import OnPending, Waiter
 from meshflow.session.runs.data import fetcher
-from meshflow.session.runs.results import RunFailed, find_result, raise_with_error, result_task, save_requester
+from meshflow.session.runs.results import Pickle, RunFailed, find_result, raise_with_error, result_task, save_requester
+from meshflow.session.runs.timed_downloads import TimedDownloads
 from meshflow.session.runs.unserved_queues import QueueMonitor
 from meshflow.store.remote import TooLargeForMesh
 from meshflow.views.follower import Follower, RunUpdate
@@ -112,6 +114,7 @@ class RunHandle:
         self._numbering: tuple[float, RunView] | None = None
         """A view that tells how the attempts in output are counted, and the time of the last line that it knows."""
         self._has_warned = False
+        self._downloads: TimedDownloads[Pickle | list[Pickle]] = TimedDownloads(record.run)
         self._logs_for_send: list[RunSubscription] = []
         """What `send` has read of a large run, while no thread uses it."""
 
@@ -339,10 +342,11 @@ class RunHandle:
         `dag` is the name of its dag run, such as `main_dag:1`. With None, only one dag run may have a result for a task
         with this name. With `task` None, this waits for the end of the run, and returns the result of the task that the
         workflow function has returned. If it has returned none, it is the result of the last task. With a
-        `timeout`, it also waits for the end of the run if the task is named.
+        `timeout`, it also waits for the end of the run if the task is named. The timeout includes the download, but
+        gives it at least a second.
 
         Raises:
-            WaitTimeout: the time is over; the run continues.
+            WaitTimeout: the time is over; the run or the download continues.
             RunFailed: no task is named, and the run did not complete. It also has the class of the error of its task.
             NotFound: no such task has a result (yet), or it was removed with the run.
             Ambiguous: several dag runs have one; the text names them.
@@ -350,29 +354,23 @@ class RunHandle:
         from meshflow.session.runs.prefetch import Prefetch
 
         with closing(Prefetch(self, task, dag)) as prefetch:
+            timeout_s = wait_s(timeout, None)
+            until = None if timeout_s is None else time.monotonic() + timeout_s
             if task is None or timeout is not None:
-                self._wait(wait_s(timeout, None), prefetch.add)
-            return self._load_result(task, dag, prefetch.take)
+                self._wait(timeout_s, prefetch.add)
+            return self._load_result(task, dag, prefetch.take, until)
 
-    def _load_result(self, task: str | None, dag: str | None, prefetched: "Prefetched") -> Any:
+    def _load_result(self, task: str | None, dag: str | None, prefetched: "Prefetched", until: float | None) -> Any:
         from meshflow.models.task_data import append_instance_result, empty_map_result, value_of
         from meshflow.packing.datasets import load_data
 
         if task is None and dag is None and (small := self._small_result()) is not None:
             return value_of(load_data(small))
-        view, mesh = self.view(), self._client.mesh
+        view = self.view()
         try:
             if task is None:
                 dag, task = result_task(view, dag)
-            found = find_result(
-                self._client.ask,
-                view,
-                task,
-                dag,
-                request_save=save_requester(mesh),
-                fetch=mesh.fetch,
-                prefetched=prefetched,
-            )
+            found = self._downloads.get((task, dag), partial(self._find_result, view, task, dag), prefetched, until)
         except (RunFailed, NotFound) as failure:
             raise_with_error(failure, self._client.ask, view, task, dag)
         if not isinstance(found, list):
@@ -382,6 +380,20 @@ class RunHandle:
         while found:  # Each pickle is released as soon as its value exists.
             append_instance_result(items, load_data(found.pop()))
         return value_of(items)
+
+    def _find_result(
+        self, view: RunView, task: str, dag: str | None, prefetched: "Prefetched"
+    ) -> "Pickle | list[Pickle]":
+        mesh = self._client.mesh
+        return find_result(
+            self._client.ask,
+            view,
+            task,
+            dag,
+            request_save=save_requester(mesh),
+            fetch=mesh.fetch,
+            prefetched=prefetched,
+        )
 
     def rows(self, task: str | None = None, dag: str | None = None, *, timeout: Duration | None = None) -> "list[Row]":
         """Each row of a mapped task with its `task`, `input`, `state`, `value`, `error` and `label`, also if some have

@@ -26,10 +26,8 @@ if TYPE_CHECKING:
 
 class _Download:
     def __init__(self, result: PendingResult, task: int) -> None:
-        from meshflow.values.transfer import Connection  # Most results are small.
-
         self.result, self.task = result, task
-        self.connection = Connection()
+        self.aborted = threading.Event()
         self.ended = threading.Event()
         self.value: Pickle | None = None
 
@@ -58,7 +56,7 @@ class Prefetch:
                 return
             self._announced.add(result.key)
             if (superseded := self._downloads.get((result.run, task))) is not None:
-                superseded.connection.abort()
+                superseded.aborted.set()
             download = self._downloads[result.run, task] = _Download(result, task)
             self._queue.append(download)
             if not self._has_thread:
@@ -79,7 +77,7 @@ class Prefetch:
             download.ended.wait()
             return download.value
         finally:
-            download.connection.abort()
+            download.aborted.set()
 
     def close(self) -> None:
         """End all downloads, and release their memory."""
@@ -87,7 +85,7 @@ class Prefetch:
             self._is_closed = True
             self._queue.clear()
             while self._downloads:
-                self._downloads.popitem()[1].connection.abort()
+                self._downloads.popitem()[1].aborted.set()
 
     def _work(self) -> None:
         while True:
@@ -103,15 +101,17 @@ class Prefetch:
                 download.ended.set()
 
     def _download(self, download: _Download) -> None:
-        if download.connection.is_aborted:
+        from meshflow.session.connection import downloads  # Most results are small.
+
+        if download.aborted.is_set():
             return
         if self._subscription is None:
             mesh = self._run.session.connections.first.clone()
             self._subscription = self._run.follow(with_output=False, with_events=False, mesh=mesh)
         with closing(self._subscription.mesh) as mesh:
             if self._is_wanted(download, self._subscription):
-                as_bytes = download.result.size_bytes <= FETCHED_BYTES
-                download.value = mesh._fetcher().prefetch(download.result, download.connection, as_bytes=as_bytes)
+                file = downloads.prefetch(mesh, download.result, download.aborted)
+                download.value = file.flatten() if file is not None and len(file) <= FETCHED_BYTES else file
 
     def _is_wanted(self, download: _Download, subscription: "RunSubscription") -> bool:
         name = dag_run_name(download.result.run)

@@ -203,6 +203,7 @@ class Session:
         now, run = time.time(), new_run_id(random.SystemRandom()) if id is None else named_run_id(id)
         start_at = None if at is None else start_of(at, now, self.config.settings.cli.time_format)
         self.mesh.connect()  # Without a node, nothing was accepted, and the error need not mention the run.
+        self._check_python(submission)
         submission = with_folders(submission, self.mesh)
         part = Part.of(only, until, again)
         part = self._completed_part(submission, part) if part.only else part
@@ -232,6 +233,12 @@ class Session:
             warn_of_unmet_needs(submission.dags.values(), self.mesh)
         earlier = None if answer is True else self._submitted_before(id, record, submission)
         return earlier or RunHandle(self, record, submission.dags)
+
+    def _check_python(self, submission: "Submission") -> None:
+        if self.mesh.route.is_remote:
+            from meshflow.session.runs.python_check import check_python
+
+            check_python(submission.spec.name, submission.dags.values(), self.mesh.living())
 
     def _user(self) -> str:
         """The user for whom this client acts. In a task, this is the user of the task's run."""
