@@ -5,7 +5,8 @@ transactions over several documents. A request with several writes has an order 
 (the record of a new run is written last). If it is repeated, it completes the first try.
 
 A batch writes to the primary without waiting, and ends with a *commit*: one conditional write of the marker
-(`mongo_marker.py`), which waits for the disks of a majority.
+(`mongo_marker.py`), which waits for the disks of a majority. A simple batch needs no separate commit
+(`mongo_autocommit.py`).
 
 Invariants:
 1. All operations of a batch go to one primary in one term (`mongo_connection.py`). So its commit makes durable all that
@@ -23,6 +24,7 @@ The database must not be sharded, because these rules need a single sequence of 
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
+from itertools import islice
 from typing import Any, TypeVar
 
 import bson
@@ -34,6 +36,7 @@ from meshflow.errors import StoreRefusal
 from meshflow.protocol.requests import Answer, CreateDocument, Request
 from meshflow.store.base import Asks
 from meshflow.store.export import Item
+from meshflow.store.mongo_autocommit import autocommit
 from meshflow.store.mongo_collections import (
     MAX_DOCUMENT_BYTES,
     TABLES,
@@ -101,15 +104,18 @@ class MongoStore:
             StoreUnavailable: MongoDB cannot be reached, has no majority, or has a fence.
             StoreError: the login or TLS failed, the database was emptied or replaced, or MongoDB refuses a request.
         """
-        return self._perform(lambda batch: batch.perform(requests), writes=not all(map(is_read, requests)))
+        if all(map(is_read, requests)):
+            return self._read(lambda: self._durable.perform(requests))
+        return self.perform_asks([(requests, ())])[0]
 
     def perform_asks(self, asks: Asks) -> list[list[Answer]]:
         """The same for several lists of requests, each with the requests that may follow it (`effects.Ask`)."""
-        return self._perform(lambda batch: batch.perform_asks(asks), writes=True)
+        return self._pinned(lambda term: self._write(asks, term))
 
     def identify(self) -> str:
         """The id of the store, which it gets now if it has none. This needs the right to write. Raises as `perform`."""
-        return self._perform(lambda _: self._marker.id, writes=True)
+        self._pinned(lambda term: self._write_and_commit([], term))
+        return self._marker.id
 
     def export(self) -> Iterator[Item]:
         """The whole store (`mongo_export.py`). Raises as `perform`."""
@@ -157,30 +163,43 @@ class MongoStore:
             StoreUnavailable, StoreError: as `perform`.
         """
         query = {"_id": ObjectId(workflow_id)}
-        return self._perform(lambda batch: batch.tables["workflow-data"].read(query) is not None, writes=False)
+        return self._read(lambda: self._durable.tables["workflow-data"].read(query) is not None)
 
     # --- parts ---
 
-    def _perform(self, use: Callable[[MongoRequests], T], *, writes: bool) -> T:
+    def _pinned(self, perform: Callable[[Term | None], T]) -> T:
+        """Perform one batch in one term."""
+
         def once() -> T:
-            with self._batch(writes=writes) as batch:
-                return use(batch)
+            with self._pin() as term:
+                return perform(term)
 
         return self._connection.through_stall(once)
 
-    @contextmanager
-    def _batch(self, *, writes: bool) -> Iterator[MongoRequests]:
-        """What performs one batch. Its answers hold if the block ends without an error."""
-        with self._pin() as term:
-            if writes:
-                self._marker.check(creates=True)
-                self._prepare()
-                yield self._durable if term is None else self._tentative
-                self._marker.commit()
-                self._connection.confirm_pin()
-            else:
-                yield self._durable
-                self._marker.check()
+    def _read(self, read: Callable[[], T]) -> T:
+        def read_and_check(_: Term | None) -> T:
+            found = read()
+            self._marker.check()
+            return found
+
+        return self._pinned(read_and_check)
+
+    def _write(self, asks: Asks, term: Term | None) -> list[list[Answer]]:
+        requests = [request for first, then in asks for request in (*first, *then)]
+        has_writes = not all(map(is_read, requests))
+        done = autocommit(requests, self._durable, self._marker) if has_writes and self._is_prepared else []
+        answers, rest = _divide(asks, done)
+        if len(done) == len(requests):
+            return answers
+        return [early + late for early, late in zip(answers, self._write_and_commit(rest, term), strict=True)]
+
+    def _write_and_commit(self, asks: Asks, term: Term | None) -> list[list[Answer]]:
+        self._marker.check(creates=True)
+        self._prepare()
+        answers = (self._durable if term is None else self._tentative).perform_asks(asks)
+        self._marker.commit()
+        self._connection.confirm_pin()
+        return answers
 
     @contextmanager
     def _pin(self) -> Iterator[Term | None]:
@@ -205,3 +224,15 @@ class MongoStore:
             builder = threading.Thread(target=build, name="meshflow-indexes", daemon=True)
             builder.start()
             builder.join(_INDEXES_S)
+
+
+def _divide(asks: Asks, done: Sequence[Answer]) -> tuple[list[list[Answer]], Asks]:
+    """For each ask, its answers and its remaining requests. `done` answers the first requests of all asks."""
+    remaining = iter(done)
+    answers = []
+    rest = []
+    for requests, then in asks:
+        own = list(islice(remaining, len(requests) + len(then)))
+        answers.append(own)
+        rest.append((requests[len(own) :], then[max(0, len(own) - len(requests)) :]))
+    return answers, rest

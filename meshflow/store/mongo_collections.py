@@ -50,6 +50,9 @@ _INDEXES: dict[str, Sequence[Sequence[tuple[str, int]]]] = {
 
 _FILE_BATCH = 100
 
+_MAX_IDS = 1000
+"""In one query, which is a document too."""
+
 TOO_LARGE = (10334, 17419, 17420)
 
 Bson = dict[str, Any]
@@ -148,6 +151,17 @@ class Table:
     def read(self, query: Bson, fields: Sequence[str] = ()) -> Bson | None:
         """One document that matches the query."""
         return self._collection.find_one(query, _projection(fields), session=self._snapshot)
+
+    def read_all(self, ids: Sequence[object], fields: Sequence[str] = ()) -> list[Bson]:
+        """The documents with these ids, in any order. One command reads up to `_MAX_IDS` of them, or 16 MB."""
+        docs: list[Bson] = []
+        batch_size = _MAX_IDS + 1  # After a full batch, the driver would have to ask whether there is more.
+        for start in range(0, len(ids), _MAX_IDS):
+            query: Bson = {"_id": {"$in": list(ids[start : start + _MAX_IDS])}}
+            cursor = self._collection.find(query, _projection(fields), batch_size=batch_size, session=self._snapshot)
+            with cursor:
+                docs += cursor
+        return docs
 
     def find(
         self, query: Bson, sort: Sequence[tuple[str, int]] = (), limit: int = 0, fields: Sequence[str] | None = None

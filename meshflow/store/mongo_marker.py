@@ -11,12 +11,13 @@ Invariants:
 """
 
 import secrets
+from typing import NoReturn
 
 from pymongo.read_concern import ReadConcern
 
 from meshflow.errors import StoreError, StoreUnavailable
 from meshflow.protocol.structs import Struct
-from meshflow.store.mongo_collections import TOUCH, Bson, Table
+from meshflow.store.mongo_collections import TOUCH, Bson, Table, Write
 from meshflow.store.mongo_connection import MAJORITY_MS, Connection
 
 _KEY: Bson = {"_id": "store"}
@@ -66,10 +67,19 @@ class Marker:
 
     def commit(self) -> None:
         """Wait until a majority has all earlier writes of the primary on disk. Raises as `check`."""
+        condition = self.condition()
+        if not self._table.update(condition.query, condition.doc):
+            self.refuse_batch()
+
+    def condition(self) -> Write:
+        """A write that succeeds only if this is the same store, and if it is open."""
         # A write that changes nothing waits for all earlier ones, and the handles do not contend for the document.
-        if not self._table.update({**_KEY, "id": self.id, **_IS_OPEN}, {"$set": {"id": self.id}}):
-            self.check()
-            raise StoreUnavailable(f"{self._name} was closed or replaced in the middle of a batch")
+        return Write(self._collection.name, "update", {**_KEY, "id": self.id, **_IS_OPEN}, {"$set": {"id": self.id}})
+
+    def refuse_batch(self) -> NoReturn:
+        """Raise the reason why the condition has failed after the writes of a batch, as `check` does."""
+        self.check()
+        raise StoreUnavailable(f"{self._name} was closed or replaced in the middle of a batch")
 
     def fence(self) -> Fence | None:
         """The fence; None: the store is open."""

@@ -28,26 +28,39 @@ class MongoPipeline:
 
     def __init__(self, database: Database[Bson], guard: Callable[[], None]) -> None:
         self._database, self._guard = database, guard
-        self._spans_collections = True
-        """False once the server has refused such a command."""
+        self.spans_collections = True
+        """Whether a command may write to several collections. False once the server has refused such a command."""
 
     def write(self, writes: Sequence[Write]) -> int:
         """Perform writes in order, until one fails or is too large. Returns the number of those before it."""
-        fitting = list(takewhile(lambda each: len(bson.encode(each._asdict())) <= MAX_DOCUMENT_BYTES, writes))
+        fitting = list(takewhile(_fits, writes))
         groups = [list(group) for _, group in groupby(fitting, key=lambda each: each.table)]
-        if len(groups) > 1 and self._spans_collections:
-            try:
-                return self._send(self._to_database, fitting)
-            except (InvalidOperation, OperationFailure) as problem:
-                if isinstance(problem, OperationFailure) and problem.code not in _NOT_SUPPORTED:
-                    raise
-                self._spans_collections = False
+        if len(groups) > 1 and (count := self._send_across_collections(fitting)) is not None:
+            return count
         count = 0
         for group in groups:
             count += (written := self._send(self._to_collection, group))
             if written < len(group):
                 break
         return count
+
+    def write_at_once(self, writes: Sequence[Write]) -> int:
+        """As `write`, with one command. Nothing is sent if a write is too large, or if the server lacks the command."""
+        if not all(map(_fits, writes)):
+            return 0
+        return self._send_across_collections(writes) or 0
+
+    def _send_across_collections(self, writes: Sequence[Write]) -> int | None:
+        """None: the server cannot do that."""
+        if not self.spans_collections:
+            return None
+        try:
+            return self._send(self._to_database, writes)
+        except (InvalidOperation, OperationFailure) as problem:
+            if isinstance(problem, OperationFailure) and problem.code not in _NOT_SUPPORTED:
+                raise
+            self.spans_collections = False
+            return None
 
     def _send(self, send: Callable[[Sequence[Write]], None], writes: Sequence[Write]) -> int:
         self._guard()
@@ -68,6 +81,10 @@ class MongoPipeline:
     def _to_database(self, writes: Sequence[Write]) -> None:
         statements = [_statement(each, f"{self._database.name}.{each.table}") for each in writes]
         self._database.client.bulk_write(statements, write_concern=self._database.write_concern)
+
+
+def _fits(write: Write) -> bool:
+    return len(bson.encode(write._asdict())) <= MAX_DOCUMENT_BYTES
 
 
 def _statement(write: Write, namespace: str | None = None) -> Any:

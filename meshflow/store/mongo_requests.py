@@ -19,12 +19,13 @@ changed nothing and the later ones are not performed. Then its request is perfor
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, suppress
-from itertools import chain, groupby, islice
+from itertools import chain, groupby, islice, pairwise
 from typing import Any, assert_never
 
 from meshflow.errors import StoreError, StoreUnavailable
 from meshflow.ids import NodeId, RunId, workflow_of
 from meshflow.protocol import wire
+from meshflow.protocol.catalog import GENERATIONS
 from meshflow.protocol.records import Batch, RunRecord, Stop
 from meshflow.protocol.requests import (
     Answer,
@@ -105,7 +106,8 @@ class MongoRequests:
     """Performs requests on collections and files."""
 
     def __init__(self, tables: Mapping[str, Table], files: Files, pipeline: MongoPipeline) -> None:
-        self.tables, self._pipeline = tables, pipeline
+        self.tables = tables
+        self.pipeline = pipeline
         self._runs, self._log, self._blobs = tables["runs"], tables["log"], tables["blobs"]
         self._output, self._nodes = tables["output"], tables["nodes"]
         self._files = files
@@ -115,7 +117,9 @@ class MongoRequests:
 
     def perform(self, requests: Sequence[Request]) -> list[Answer]:
         """Perform `requests` in order, and return the answers."""
-        return list(self._answers(requests))
+        repeated = _repeated_creations(requests)
+        answers = self._answers([request for index, request in enumerate(requests) if index not in repeated])
+        return [False if index in repeated else next(answers) for index in range(len(requests))]
 
     def perform_asks(self, asks: Asks) -> list[list[Answer]]:
         """The same for several lists of requests, each with the requests that may follow it."""
@@ -129,6 +133,19 @@ class MongoRequests:
                 answers += [list(islice(together, len(requests))) for requests in lists]
         return answers
 
+    def plain_writes(self, requests: Sequence[Request]) -> list[Write] | None:
+        """A plain write for each request, if one command is likely to perform them all; otherwise None. A run often
+        exists already, and the fields of a section are better set together."""
+        may_merge = any(first == second for first, second in pairwise(map(_kind, requests)))
+        if len(requests) > _MAX_WRITES or may_merge or any(isinstance(each, CreateRun) for each in requests):
+            return None
+        writes = []
+        for request in requests:
+            if (write := self._plain_write(request)) is None:
+                return None
+            writes.append(write)
+        return writes
+
     def _perform_ask(self, requests: Sequence[Request], then: Sequence[Request]) -> list[Answer]:
         answers = chain(self._answers(requests), self._answers(then))
         return perform_with_follow_ups(lambda _: next(answers), requests, then)
@@ -138,13 +155,23 @@ class MongoRequests:
         waiting: list[Request] = []
         for _, found in groupby(requests, key=_kind):
             group: list[Any] = list(found)
-            if len(group) > 1 and isinstance(group[0], SetFields | CopyBlob):
+            if len(group) > 1:
                 yield from self._pipelined(waiting)
-                yield from self._set_all(group) if isinstance(group[0], SetFields) else self._have_blobs(group)
+                yield from self._merged(group)
                 waiting = []
             else:
                 waiting += group
         yield from self._pipelined(waiting)
+
+    def _merged(self, requests: Sequence[Any]) -> Sequence[Answer]:
+        """The answers to requests of one `_kind`."""
+        match requests[0]:
+            case SetFields():
+                return self._set_all(requests)
+            case GetBlob():
+                return self._get_blobs(requests)
+            case _:
+                return self._have_blobs(requests)
 
     def _pipelined(self, requests: Sequence[Request]) -> Iterator[Answer]:
         planned = [(request, self._plain_write(request)) for request in requests]
@@ -154,7 +181,7 @@ class MongoRequests:
             done, window = 0, len(writes)
             while done < len(group):
                 sent = writes[done : done + min(window, _MAX_WRITES)]
-                count = self._pipeline.write(sent) if is_plain else 0
+                count = self.pipeline.write(sent) if is_plain else 0
                 yield from [True] * count
                 done += count
                 window = 2 * count + 1  # So that many failures do not send the rest again and again.
@@ -178,8 +205,10 @@ class MongoRequests:
                     check_blob(key, data)
                     doc = self._blob(workflow_of(run), key, data)
                     return Write("blobs", "put", {"_id": doc["_id"], "file": {"$exists": False}}, doc)
-                case CreateRun(record, blobs, None) if not blobs:
+                case CreateRun(record, blobs, None) if not blobs and not _creates_generation(request):
                     return Write("runs", "insert", {}, encode_run(_checked(record)))
+                case RegisterNode(node):
+                    return Write("nodes", "put", {"_id": node}, _node_doc(request))
         return None
 
     def _set_all(self, requests: Sequence[SetFields]) -> list[Answer]:
@@ -206,8 +235,8 @@ class MongoRequests:
                 return next((decode_run(doc) for doc in self._runs.find({"_id": run})), None)
             case ReadLog():
                 return self._read_log(request)
-            case GetBlob(run, key):
-                return self._get_blob(workflow_of(run), key)
+            case GetBlob():
+                return self._get_blobs([request])[0]
             case Append(batch):
                 return self._append(batch)
             case WriteOutput():
@@ -218,7 +247,7 @@ class MongoRequests:
             case CopyBlob() if is_read(request):
                 return self._have_blobs([request])[0]
             case CopyBlob(run, source, key):
-                blob = self._get_blob(source, key)
+                (blob,) = self._get_blobs([GetBlob(source, key)])
                 return blob is not None and self._put_blob(run, key, blob)
             case CopyDocument():
                 return self.documents.copy(request)
@@ -244,9 +273,8 @@ class MongoRequests:
                 return self._remove_document(run)
             case ReadOutput():
                 return self._read_output(request)
-            case RegisterNode(node, address, seen_at, name, reach):
-                fields = {"address": address, "seen_at": seen_at, "name": escape_surrogates(name), "reach": int(reach)}
-                self._nodes.put({"_id": node, **fields})
+            case RegisterNode():
+                self._nodes.put(_node_doc(request))
                 return True
             case ForgetNode(node):
                 self._nodes.update({"_id": node}, {"$set": {"address": ""}})
@@ -390,9 +418,11 @@ class MongoRequests:
 
     # --- blobs and output ---
 
-    def _get_blob(self, run: RunId, key: str) -> bytes | None:
-        doc = self._blobs.read({"_id": {"run": run, "key": key}}, ["data", "file"])
-        return None if doc is None else self.data_of(doc)
+    def _get_blobs(self, requests: Sequence[GetBlob]) -> list[bytes | None]:
+        ids = [{"run": workflow_of(each.run), "key": each.key} for each in requests]
+        docs = self._blobs.read_all(ids, ["data", "file"])
+        found = {(doc["_id"]["run"], doc["_id"]["key"]): self.data_of(doc) for doc in docs}
+        return [found.get((each["run"], each["key"])) for each in ids]
 
     def _put_blob(self, run: RunId, key: str, data: bytes) -> bool:
         check_blob(key, data)
@@ -402,7 +432,7 @@ class MongoRequests:
         return True
 
     def _have_blobs(self, requests: Sequence[CopyBlob]) -> list[bool]:
-        docs = self._blobs.find({"_id": {"$in": [{"run": each.run, "key": each.key} for each in requests]}}, fields=())
+        docs = self._blobs.read_all([{"run": each.run, "key": each.key} for each in requests])
         found = {(doc["_id"]["run"], doc["_id"]["key"]) for doc in docs}
         return [(each.run, each.key) in found for each in requests]
 
@@ -439,10 +469,32 @@ class MongoRequests:
 
 
 def _kind(request: Request) -> object:
-    """The same for requests that can become one: those that set fields of a section, and those that look for blobs."""
+    """The same for requests that can become one: those that set fields of a section, those that read blobs, and those
+    that look for blobs."""
     if isinstance(request, SetFields):
         return workflow_of(request.run), request.section
+    if isinstance(request, GetBlob):
+        return GetBlob
     return CopyBlob if isinstance(request, CopyBlob) and is_read(request) else object()
+
+
+def _creates_generation(request: CreateRun) -> bool:
+    """Each result for the cache comes with such a request, and its generation nearly always exists."""
+    return request.record.parent == GENERATIONS.parent
+
+
+def _repeated_creations(requests: Sequence[Request]) -> set[int]:
+    """The positions of the requests that create a generation which exists after an earlier one of them."""
+    existing: set[RunId] = set()
+    repeated = set()
+    for index, request in enumerate(requests):
+        if isinstance(request, RemoveRun):
+            existing.clear()
+        elif isinstance(request, CreateRun) and _creates_generation(request):
+            if request.record.run in existing:
+                repeated.add(index)
+            existing.add(request.record.run)
+    return repeated
 
 
 def _run_update(request: UpdateRun, started_at: float | None) -> tuple[Bson, Bson]:
@@ -462,6 +514,11 @@ def chunk_of(doc: Bson, data: bytes) -> WriteOutput:
     """The output in a document with these bytes."""
     key = doc["_id"]
     return WriteOutput(key["run"], key["task"], int(key["attempt"]), key["stream"], int(key["offset"]), data, doc["at"])
+
+
+def _node_doc(request: RegisterNode) -> Bson:
+    fields = {"address": request.address, "seen_at": request.seen_at, "name": escape_surrogates(request.name)}
+    return {"_id": request.node, **fields, "reach": int(request.reach)}
 
 
 def _node_of(doc: Bson) -> RegisterNode:
