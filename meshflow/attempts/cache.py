@@ -35,14 +35,14 @@ class CacheEntry:
     """The place in the cache for the result of a task with certain inputs."""
 
     def __init__(
-        self, attempt: TaskAttempt, client: RunClient, keys: Iterable[object], inputs: Sequence[Dependency]
+        self, attempt: TaskAttempt, client: RunClient, keys: Sequence[str], inputs: Sequence[Dependency]
     ) -> None:
-        """`keys` has what its key is made of, and then the same for its former key; empty: the result is not kept.
-        `inputs` are the files that they stand for."""
+        """`keys` are its key, and then its former key; empty: the result is not kept. `inputs` are the files that they
+        stand for."""
         self._attempt = attempt
         self._client = client
         self._inputs = inputs
-        self._keys = [*dict.fromkeys(f"task/{digest_of(each)}" for each in keys)]
+        self._keys = keys
 
     def sources(self) -> Iterable[Source]:
         """Where its result may be."""
@@ -104,15 +104,27 @@ class CacheEntry:
 def entry_for(attempt: TaskAttempt, client: RunClient, data: MultiTaskData) -> CacheEntry:
     """The place for the result of a task that has not run yet, and whose input is `data`."""
     with suppress(Exception):  # The task will report the problem, or a user's __reduce__ has raised something.
-        fingerprints = attempt.bundle.fingerprints(attempt.defined_as, attempt.job.payload)
-        is_replicate = any(not each.seed for each in random_streams.code_streams)
-        own = random_streams.identity() if is_replicate else ""
-        keys = []
-        if all(fingerprints):
-            inputs = attempt.task.cache_inputs(data, attempt.store)
-            keys = [(each, own, inputs) for each in dict.fromkeys(fingerprints)]
-        return CacheEntry(attempt, client, keys, input_files(observer.events))
+        return CacheEntry(attempt, client, keys_of(attempt, data), input_files(observer.events))
     return CacheEntry(attempt, client, (), ())
+
+
+def keys_of(attempt: TaskAttempt, data: MultiTaskData) -> list[str]:
+    """The key of a task with this input, and then its former key; empty: the result is not kept.
+
+    Raises all exceptions of pickling, and those of `cache_inputs`.
+    """
+    fingerprints = attempt.bundle.fingerprints(attempt.defined_as, attempt.job.payload)
+    if not all(fingerprints):
+        return []
+    is_replicate = any(not each.seed for each in random_streams.code_streams)
+    own = random_streams.identity() if is_replicate else ""
+    inputs = attempt.task.cache_inputs(data, attempt.store)
+    return keys_from((each, own, inputs) for each in dict.fromkeys(fingerprints))
+
+
+def keys_from(contents: Iterable[object]) -> list[str]:
+    """The different keys that are made of these values."""
+    return [*dict.fromkeys(f"task/{digest_of(each)}" for each in contents)]
 
 
 def may_be_kept(

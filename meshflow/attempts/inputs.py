@@ -36,6 +36,9 @@ from meshflow.volumes.output_files import OUTPUTS_KEY
 _STORED_BYTES = 16 * 1024 * 1024
 """The rows of a list up to this size are saved with the run. Those of a larger one stay on the node."""
 
+_MAX_SHARED_BYTES = 16 * 1024
+"""What all instances get is loaded or hashed for each row when a split looks for earlier results."""
+
 PASSED = Value(blob="passed")
 """In a chain, this stands for the large result of the previous task."""
 
@@ -114,6 +117,23 @@ def split_of(task: Mappable, job: TaskJob, files: dict[str, MemoryFile]) -> tupl
     if split.results:
         ended = replace(ended, kept=tuple(_ends_with(split.results)))
     return replace(ended, labels=labels, inputs=inputs, needs=lines, links=split.links), split
+
+
+def with_shared_inputs(job: TaskJob, task: Mappable) -> TaskJob | None:
+    """The job of a split with only the inputs that all instances get. None: they are large, or the rows are not
+    complete yet."""
+    shared = []
+    parent = ""
+    for each in job.inputs:
+        parent = parent if each.is_item else each.task
+        shared += [] if parent in (task.splits or ()) else [each]
+    is_small = not any(each.value.blob for each in shared)
+    is_small = is_small and sum(len(each.value.inline) for each in shared) <= _MAX_SHARED_BYTES
+    return (
+        replace(job, inputs=tuple(shared), initial=None, called=None)
+        if is_small and not any(each.count for each in job.inputs)
+        else None
+    )
 
 
 def _note_unpipelined(task: Mappable, job: TaskJob) -> None:

@@ -13,6 +13,7 @@ from functools import cache
 
 from meshflow.attempts.attempt import AttemptEnd, TaskAttempt
 from meshflow.attempts.host import Host
+from meshflow.attempts.inputs import with_shared_inputs
 from meshflow.attempts.lookup import conditions_of
 from meshflow.attempts.pipeline import bind_inputs
 from meshflow.attempts.receipts import cached_end, candidate_of, receipt_of
@@ -35,8 +36,6 @@ _MAX_MISSES = 20
 """The split gives up when so many more rows have missed than held."""
 _MAX_S = 10.0
 _MAX_BYTES = 16 * 1024 * 1024
-_MAX_SHARED_BYTES = 16 * 1024
-"""What all instances get is loaded for each row."""
 
 
 def kept_rows(split: TaskAttempt, host: Host, client: RunClient, rows: Sequence[Value]) -> tuple[TaskEnded, ...]:
@@ -46,7 +45,7 @@ def kept_rows(split: TaskAttempt, host: Host, client: RunClient, rows: Sequence[
     assert isinstance(job, TaskJob), job
     if not isinstance(step, Step) or not step.has_declared_inputs_only or random_streams.code_streams:
         return ()
-    shared = _shared_inputs(job, step)
+    shared = with_shared_inputs(job, step)
     has_directives = replace(job.directives, is_traced=False, is_unbuilt=False) != NO_DIRECTIVES
     if shared is None or has_directives or len(rows) < _MIN_ROWS or any(row.blob for row in rows):
         return ()
@@ -62,22 +61,6 @@ def kept_rows(split: TaskAttempt, host: Host, client: RunClient, rows: Sequence[
                 found.append(end)
                 remaining_bytes -= len(end.value.inline) + len(end.dependencies)
     return tuple(found)
-
-
-def _shared_inputs(job: TaskJob, step: Step) -> TaskJob | None:
-    """The job with only the inputs that all instances get. None: they are large, or the rows are not complete yet."""
-    shared = []
-    parent = ""
-    for each in job.inputs:
-        parent = parent if each.is_item else each.task
-        shared += [] if parent in (step.splits or ()) else [each]
-    is_small = not any(each.value.blob for each in shared)
-    is_small = is_small and sum(len(each.value.inline) for each in shared) <= _MAX_SHARED_BYTES
-    return (
-        replace(job, inputs=tuple(shared), initial=None, called=None)
-        if is_small and not any(each.count for each in job.inputs)
-        else None
-    )
 
 
 class _Finder:

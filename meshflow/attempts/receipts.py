@@ -7,7 +7,7 @@ from contextlib import suppress
 from functools import cached_property, partial
 
 from meshflow.attempts.attempt import AttemptEnd, TaskAttempt
-from meshflow.attempts.cache import CacheEntry, may_be_kept
+from meshflow.attempts.cache import CacheEntry, keys_from, may_be_kept
 from meshflow.attempts.reuse import Apply, Candidate, Source, input_files
 from meshflow.attempts.run_client import RunClient
 from meshflow.dependencies.check import View
@@ -63,7 +63,8 @@ class ReceiptEntry:
         assert self._receipt is not None
         attempt = self._attempt
         fingerprints = attempt.bundle.fingerprints(attempt.defined_as, attempt.job.payload)
-        return CacheEntry(attempt, self._client, zip(fingerprints, self._receipt.keys, strict=True), self._inputs)
+        keys = keys_from(zip(fingerprints, self._receipt.keys, strict=True))
+        return CacheEntry(attempt, self._client, keys, self._inputs)
 
     def sources(self) -> Iterator[Source]:
         """Where its result may be. The second is only needed after the first has failed."""

@@ -44,9 +44,15 @@ class RecordingHost(Host, frozen=False, kw_only=True):
         return task
 
     def end_split(self, attempt: TaskAttempt, ended: AttemptEnd, split: Split | None) -> AttemptEnd:
-        """Add the rows whose receipts hold."""
+        """Add the rows whose receipts hold, or else announce the keys of the rows in the cache."""
         observer.end()
-        if not ended.rows or self.bundle.receipt_parts(attempt.defined_as) is None:
+        if not ended.rows:
+            return ended
+        if self.bundle.receipt_parts(attempt.defined_as) is None:
+            if attempt.options.cache and self.client.expect_lookups(()):
+                from meshflow.attempts.expected_keys import expected_keys  # Few tasks need it.
+
+                self.client.expect_lookups(expected_keys(attempt, self, ended.rows))
             return ended
         from meshflow.attempts.kept_rows import kept_rows  # Few tasks need it.
 

@@ -1,6 +1,7 @@
 """The connection of a running task to its run. It records what the task reads from the data store, and writes there."""
 
 from abc import ABC, abstractmethod
+from collections.abc import Sequence
 from itertools import starmap
 
 from meshflow.dependencies.observer import observer
@@ -32,6 +33,10 @@ class RunClient(ABC):
     @abstractmethod
     def save_cached(self, key: str, data: bytes) -> None:
         """Store a result in the cache, if that is possible now."""
+
+    def expect_lookups(self, keys: Sequence[str]) -> bool:
+        """Announce keys for which other tasks of the dag run will call `cached`. Returns whether that is of use."""
+        return False
 
     @property
     @abstractmethod

@@ -77,6 +77,7 @@ from meshflow.protocol.records import RunRecord, State, Value
 from meshflow.protocol.requests import (
     NOTEBOOKS,
     Answer,
+    ExpectLookups,
     ExtendField,
     GetBlob,
     GetField,
@@ -158,6 +159,8 @@ class NodeLoop:
         """Called with all schedules whenever this node has read them."""
         self.on_pools: Callable[[Sequence[Pool]], None] = lambda _: None
         """The same for pools."""
+        self.uses_mongo: Callable[[], bool] = lambda: False
+        """Whether the store is a MongoDB at present."""
         self._loop, self._shelf = loop, shelf
         self._max_value_bytes = supervisor_settings.max_value_bytes
         self._max_sent_bytes = transport.max_message_bytes - MARGIN_BYTES
@@ -166,7 +169,7 @@ class NodeLoop:
         self._large = LargeValues(self._storage, node.backlog, loop, value_files)
         self._blobs = Blobs(node, transport, shelf, self._storage, self._large, loop)
         self._supervisor = Supervisor(supervisor_settings, node.membership.me.name, loop, self)
-        self._cache = ResultCache(self._storage, self._supervisor)
+        self._cache = ResultCache(self._storage, self._supervisor, reads_ahead=lambda: self.uses_mongo())
         self._inspectors = Inspectors(self._send_now)
         self._files = FileService(transport.host, supervisor_settings.umask, self._send_about_folder)
         self._claims = claims
@@ -703,9 +706,11 @@ class NodeLoop:
             key = f"value/{attempt.run}/{attempt.task}/signal/{attempt.attempt}.{attempt.epoch}.{call}"
             self._large.put(attempt.run, key, data, send)
 
-    def store_request(self, attempt: Attempt, call: int, request: Request) -> None:
+    def store_request(self, attempt: Attempt, call: int, request: Request | ExpectLookups) -> None:
         """A task has sent a request to the store. It may only use the definition, the document and the results of its
         own run, and the cache."""
+        if isinstance(request, ExpectLookups):
+            return self._cache.expect(attempt, call, request)
         if is_request_of_loader(attempt.run, request):
             return self._read(attempt, call, request)
         is_for_run = isinstance(request, PutBlob) and request.key.startswith((NOTEBOOKS, DATA))

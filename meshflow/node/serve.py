@@ -257,6 +257,7 @@ async def _serve(options: NodeOptions, share: Share, opened: ExitStack) -> int:
         options.max_shelf_bytes or default_limit_bytes(), lambda: state_folder(options.mesh, os.environ), loop
     )
     shell = NodeLoop(node, transport, storage, options.supervisor, loop, ring, shelf, locator.value_files, claims)
+    shell.uses_mongo = locator.uses_mongo
     registering: asyncio.Task[None] | None = None
     monitoring = Monitoring(options.notices, options.key_file or "", lambda: node.membership.me, node.membership.alive)
     _report_ends(shell, monitoring)

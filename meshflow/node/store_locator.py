@@ -38,6 +38,7 @@ class GivenStore(Struct):
 
     store: Store
     files: ValueFiles | None
+    is_mongo: bool = False
 
 
 class StoreOptions(Struct):
@@ -105,6 +106,12 @@ class StoreLocator:
         if not self._uses_embedded or is_mongo(url) or url == "memory:":
             return None
         return ValueFiles(sqlite_path(url, self._state / EMBEDDED_FILE))
+
+    def uses_mongo(self) -> bool:
+        """Whether the node sends its requests to a MongoDB."""
+        if self._options.given is not None:
+            return self._options.given.is_mongo
+        return bool(self._location.replica_set) or is_mongo(self._options.url.strip())
 
     def open_early(self) -> Store | None:
         """Open the store of the URL, or the embedded one, for the first `open`; None: the node uses neither.

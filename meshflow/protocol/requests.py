@@ -162,6 +162,15 @@ class GetBlob(Struct, tag=98):
 
     run: RunId
     key: str
+    max_bytes: int | None = None
+    """A store may answer Refused for a larger blob. Only MongoDB does."""
+
+
+class ExpectLookups(Struct, tag=119):
+    """From a task process to its node, and never to a store: other tasks of its dag run will probably look for these
+    keys in the cache. Answer: bool, whether the node has a use for such keys."""
+
+    keys: tuple[str, ...]
 
 
 class CopyBlob(Struct, tag=115):

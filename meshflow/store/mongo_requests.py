@@ -94,6 +94,9 @@ _INLINE_BYTES = 8 * 1024 * 1024
 
 _MAX_SEQ = 2**63 - 1
 
+_BlobName = tuple[RunId, str]
+"""The workflow run and the key."""
+
 _READS = (LoadRun, ListRuns, ReadLog, GetBlob, GetField, ReadOutput, ListNodes)
 
 
@@ -248,7 +251,7 @@ class MongoRequests:
                 return self._have_blobs([request])[0]
             case CopyBlob(run, source, key):
                 (blob,) = self._get_blobs([GetBlob(source, key)])
-                return blob is not None and self._put_blob(run, key, blob)
+                return isinstance(blob, bytes) and self._put_blob(run, key, blob)
             case CopyDocument():
                 return self.documents.copy(request)
             case CreateDocument(run, tokens=tokens):
@@ -418,11 +421,26 @@ class MongoRequests:
 
     # --- blobs and output ---
 
-    def _get_blobs(self, requests: Sequence[GetBlob]) -> list[bytes | None]:
-        ids = [{"run": workflow_of(each.run), "key": each.key} for each in requests]
-        docs = self._blobs.read_all(ids, ["data", "file"])
-        found = {(doc["_id"]["run"], doc["_id"]["key"]): self.data_of(doc) for doc in docs}
-        return [found.get((each["run"], each["key"])) for each in ids]
+    def _get_blobs(self, requests: Sequence[GetBlob]) -> list[Answer]:
+        """For blobs with a limit, the sizes are read first."""
+        limited = [_blob_name(each) for each in requests if each.max_bytes is not None]
+        sizes = {name: doc["bytes"] for name, doc in self._read_blobs(limited, ["bytes"]).items()}
+        unread: dict[GetBlob, Answer] = {}
+        for request in requests:
+            size_bytes = sizes.get(_blob_name(request))
+            if request.max_bytes is None:
+                continue
+            if size_bytes is None:
+                unread[request] = None
+            elif size_bytes > request.max_bytes:
+                unread[request] = Refused(f"the blob has {size_bytes} bytes, more than {request.max_bytes}")
+        docs = self._read_blobs([_blob_name(each) for each in requests if each not in unread], ["data", "file"])
+        found = {name: self.data_of(doc) for name, doc in docs.items()}
+        return [unread[each] if each in unread else found.get(_blob_name(each)) for each in requests]
+
+    def _read_blobs(self, names: Sequence[_BlobName], fields: Sequence[str] = ()) -> dict[_BlobName, Bson]:
+        docs = self._blobs.read_all([{"run": run, "key": key} for run, key in names], fields)
+        return {(doc["_id"]["run"], doc["_id"]["key"]): doc for doc in docs}
 
     def _put_blob(self, run: RunId, key: str, data: bytes) -> bool:
         check_blob(key, data)
@@ -432,8 +450,7 @@ class MongoRequests:
         return True
 
     def _have_blobs(self, requests: Sequence[CopyBlob]) -> list[bool]:
-        docs = self._blobs.read_all([{"run": each.run, "key": each.key} for each in requests])
-        found = {(doc["_id"]["run"], doc["_id"]["key"]) for doc in docs}
+        found = self._read_blobs([(each.run, each.key) for each in requests])
         return [(each.run, each.key) in found for each in requests]
 
     def _blob(self, run: RunId, key: str, data: bytes) -> Bson:
@@ -476,6 +493,10 @@ def _kind(request: Request) -> object:
     if isinstance(request, GetBlob):
         return GetBlob
     return CopyBlob if isinstance(request, CopyBlob) and is_read(request) else object()
+
+
+def _blob_name(request: GetBlob) -> _BlobName:
+    return workflow_of(request.run), request.key
 
 
 def _creates_generation(request: CreateRun) -> bool:

@@ -21,6 +21,7 @@ from meshflow.protocol.requests import (
     LoadRun,
     PutBlob,
     ReadLog,
+    Refused,
     RegisterNode,
     RemoveRun,
     Request,
@@ -150,6 +151,16 @@ def test_blobs_are_read_with_one_command(store: MongoStore, commands: Commands) 
     assert found == [bytes(number) if number < 150 else None for number in numbers]
     assert [each.get("find") for each in commands.sent] == ["blobs", "store"]
     assert store.perform([GetBlob(RUN, str(number)) for number in range(2500, 0, -1)])[-2:] == [bytes(2), bytes(1)]
+
+
+def test_blobs_above_the_limit_of_their_request_are_not_read(store: MongoStore, commands: Commands) -> None:
+    store.perform([PutBlob(RUN, "small", b"12"), PutBlob(RUN, "large", b"123")])
+    commands.sent.clear()
+    small, large, missing = store.perform([GetBlob(RUN, key, max_bytes=2) for key in ("small", "large", "missing")])
+    assert (small, type(large), missing) == (b"12", Refused, None)
+    (read,) = [each for each in commands.sent if "data" in each["projection"]]
+    assert read["filter"] == {"_id": {"$in": [{"run": RUN, "key": "small"}]}}
+    assert store.perform([GetBlob(RUN, "large", max_bytes=2), GetBlob(RUN, "large")]) == [large, b"123"]
 
 
 def test_the_commands_for_saved_results_do_not_grow_with_their_number(store: MongoStore, commands: Commands) -> None:

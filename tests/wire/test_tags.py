@@ -54,7 +54,7 @@ FROZEN = """
     99 GetField, 100 SetFields, 101 ExtendField, 102 RemoveDocument, 103 WriteOutput, 104 ReadOutput, 105 RegisterNode,
     106 ForgetNode, 107 ListNodes, 108 RemoveRun, 109 Refused, 110 Pickled,
     111 RemoveOrphans, 112 RemoveNodes, 113 Sweep, 114 Swept, 115 CopyBlob, 116 CopyDocument,
-    117 CreateScheduled, 118 PauseRun,
+    117 CreateScheduled, 118 PauseRun, 119 ExpectLookups,
     120 AskVote, 121 Vote, 122 AskAccept, 123 Accepted, 124 AskLayout, 125 Decided, 126 AskToKeep, 127 Settled, 128
     AskTogether, 129 Follow, 130 Followed, 131 ShardData, 132 Ask, 133 Answers, 134 AnswerForShards, 135 Delivered,
     136 Published, 137 AskToSave, 138 Piece, 140 VoterMemory,

@@ -56,7 +56,7 @@ from meshflow.protocol.node_actions import FETCH_DATA, FIND_FILES, LEND_SLOT, RE
 from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.permits import USE_PERMIT
 from meshflow.protocol.records import State
-from meshflow.protocol.requests import Answer, ExtendField, GetBlob, PutBlob, SetFields
+from meshflow.protocol.requests import Answer, ExpectLookups, ExtendField, GetBlob, PutBlob, SetFields
 from meshflow.protocol.requests import Request as StoreRequest
 from meshflow.protocol.stored_blobs import ANSWER_S, FILES
 from meshflow.protocol.structs import Struct, field, replace
@@ -230,7 +230,7 @@ class NodeLink:
         requests. A fork may have copied the lock while it was held, and cannot ask anyway."""
         return self._start_lock if os.getpid() == self._pid else nullcontext()
 
-    def ask_for_cached(self, number: int, request: StoreRequest, timeout_s: float) -> Answer:
+    def ask_for_cached(self, number: int, request: StoreRequest | ExpectLookups, timeout_s: float) -> Answer:
         """Send a request as `ask` does, before the task starts. This creates no thread. None if there is no answer in
         time.
 
@@ -546,6 +546,10 @@ class TaskClient(RunClient):
         """
         answer = self._link.ask_for_cached(self._number, GetBlob(CACHE, key), ANSWER_S)
         return answer if isinstance(answer, bytes) else None
+
+    def expect_lookups(self, keys: Sequence[str]) -> bool:
+        """Send `ExpectLookups`. Raises as `cached`."""
+        return self._link.ask_for_cached(self._number, ExpectLookups(tuple(keys)), ANSWER_S) is True
 
     @property
     def cache(self) -> "CacheStore":

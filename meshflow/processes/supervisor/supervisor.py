@@ -56,6 +56,7 @@ from meshflow.protocol.records import State, Usage, Value
 from meshflow.protocol.requests import (
     Answer,
     CreateRun,
+    ExpectLookups,
     ExtendField,
     GetBlob,
     GetField,
@@ -89,7 +90,7 @@ _NODE_STOPPED = Outcome(Cause.KILLED, "the node was stopped")
 
 _END_STATES = (State.COMPLETED, State.STOPPED, State.ABORTED, State.FAILED, State.QUEUED, State.SKIPPED)
 
-TaskRequest = GetField | SetFields | ExtendField | GetBlob | PutBlob | LoadRun | CreateRun
+TaskRequest = GetField | SetFields | ExtendField | GetBlob | PutBlob | LoadRun | CreateRun | ExpectLookups
 """The requests that a task may send to a store. The blobs are those of the result cache. Only the loader of a
 scheduled run may use a record."""
 
@@ -106,7 +107,7 @@ class SupervisorEvents(Protocol):
     ) -> None:
         """The task has sent a request to its run. It must be answered with `Supervisor.answer`."""
 
-    def store_request(self, attempt: Attempt, call: int, request: Request) -> None:
+    def store_request(self, attempt: Attempt, call: int, request: Request | ExpectLookups) -> None:
         """The task has sent a request to the store. It must be answered with `Supervisor.answer`."""
 
     def differs(self, job: Job, fit: Fit) -> None:

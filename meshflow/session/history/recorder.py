@@ -62,7 +62,8 @@ class Recorder:
             json.dumps([*options, place.output_file]).encode(),
             os.getcwd(),
         )
-        self.for_node = GivenStore(self._view, None if self._path is None else ValueFiles(self._path))
+        files = None if self._path is None else ValueFiles(self._path)
+        self.for_node = GivenStore(self._view, files, is_mongo(place.url))
 
     def gaps(self) -> str:
         """A note about what the history lacks; empty: nothing."""

@@ -11,7 +11,7 @@ from meshflow.processes.supervisor import cache_service
 from meshflow.processes.supervisor.cache_service import ResultCache
 from meshflow.processes.supervisor.supervisor import Supervisor
 from meshflow.protocol.attempts import Attempt
-from meshflow.protocol.requests import CreateRun, GetBlob, PutBlob, Request
+from meshflow.protocol.requests import CreateRun, ExpectLookups, GetBlob, PutBlob, Request
 from meshflow.store.store_thread import Refuse, Reply, StoreThread
 
 NOW = 100 * PERIOD_S
@@ -25,7 +25,8 @@ class World:
     def __init__(self) -> None:
         self.asked: list[tuple[Sequence[Request], Reply, Refuse | None]] = []
         self.answers: list[tuple[Attempt, int, object]] = []
-        self.cache = ResultCache(cast(StoreThread, self), cast(Supervisor, self))
+        self.reads_ahead = True
+        self.cache = ResultCache(cast(StoreThread, self), cast(Supervisor, self), lambda: self.reads_ahead)
 
     def ask(self, requests: Sequence[Request], reply: Reply, refuse: Refuse | None = None) -> None:
         self.asked.append((requests, reply, refuse))
@@ -38,6 +39,7 @@ class World:
 def world(monkeypatch: pytest.MonkeyPatch) -> World:
     class Clock:
         time = staticmethod(lambda: NOW)
+        monotonic = staticmethod(lambda: 0.0)
 
     monkeypatch.setattr(cache_service, "time", Clock)
     return World()
@@ -87,3 +89,21 @@ def test_pending_cache_writes_are_bounded(world: World) -> None:
     world.cache.perform(ATTEMPT, 1, PutBlob(NONE, "d", bytes(MAX_RESULT_BYTES)))
     assert len(world.asked) == 3
     assert world.answers == []
+
+
+@pytest.mark.parametrize("reads_ahead", [False, True])
+def test_a_split_learns_whether_its_keys_are_of_use(world: World, reads_ahead: bool) -> None:
+    world.reads_ahead = reads_ahead
+    world.cache.expect(ATTEMPT, 1, ExpectLookups(()))
+    world.cache.expect(ATTEMPT, 2, ExpectLookups(("k",)))
+    assert world.answers == [(ATTEMPT, 1, reads_ahead), (ATTEMPT, 2, reads_ahead)]
+    assert len(world.asked) == reads_ahead
+
+
+def test_a_saved_result_replaces_a_miss_that_was_read_ahead(world: World) -> None:
+    world.cache.expect(ATTEMPT, 1, ExpectLookups(("k",)))
+    _, reply, _ = world.asked.pop()
+    reply([None, None])
+    world.cache.perform(ATTEMPT, 2, PutBlob(NONE, "k", b"new"))
+    find(world, b"new", None)
+    assert world.answers[-1] == (ATTEMPT, 5, b"new")
