@@ -13,7 +13,17 @@ from pymongo.errors import PyMongoError
 
 from meshflow.errors import StoreUnavailable
 from meshflow.protocol.records import Batch
-from meshflow.protocol.requests import Append, CreateRun, ExtendField, GetField, PutBlob, Request, SetFields, UpdateRun
+from meshflow.protocol.requests import (
+    Append,
+    CreateRun,
+    ExtendField,
+    GetField,
+    PutBlob,
+    ReadLog,
+    Request,
+    SetFields,
+    UpdateRun,
+)
 from meshflow.store import mongo_connection
 from meshflow.store.base import through_election
 from meshflow.store.memory import MemoryStore
@@ -171,6 +181,51 @@ def test_no_answer_rests_on_what_only_a_cut_off_primary_has(
             assert store.perform(EVERYTHING) == before
         finally:
             replica_set.cut_off(primary, is_cut=False)
+
+
+def test_an_append_that_commits_itself_is_not_answered_by_a_cut_off_primary(
+    replica_set: ReplicaSet, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(mongo_connection, "MAJORITY_MS", 500)
+    append = Append(Batch(OTHER, 0, "mine", ()))
+    with closing(MongoStore(replica_set.url, database="cut-off-append")) as store:
+        replica_set.await_whole()
+        through_election(lambda: store.perform(BEFORE))
+        primary = replica_set.await_whole()
+        replica_set.cut_off(primary)
+        try:
+            for _ in range(2):  # The second time, the primary has the entry already.
+                with pytest.raises(StoreUnavailable, match="timed out"):
+                    store.perform([append])
+            assert store.perform([ReadLog(OTHER)]) == [()]
+        finally:
+            replica_set.cut_off(primary, is_cut=False)
+        replica_set.await_whole()
+        assert through_election(lambda: store.perform([append, ReadLog(OTHER)])) == [True, (append.batch,)]
+
+
+@pytest.mark.parametrize("skip", range(3))
+def test_a_command_that_commits_itself_takes_effect_once_if_its_connection_breaks(
+    replica_set: ReplicaSet, skip: int
+) -> None:
+    batch: list[Request] = [
+        Append(Batch(OTHER, 0, "mine", ())),
+        ExtendField(OTHER, "data", "list", (1,), "token"),
+        UpdateRun(OTHER, 1, done=1),
+    ]
+    with closing(MongoStore(replica_set.url, database=f"broken-{skip}")) as store:
+        replica_set.await_whole()
+        through_election(lambda: store.perform(BEFORE))
+        admin = replica_set.admins[replica_set.await_whole()]
+        begun = admin.command("configureFailPoint", "onPrimaryTransactionalWrite", mode={"skip": skip})
+        try:
+            with suppress(StoreUnavailable):  # The driver repeats the command once, which may be enough.
+                assert store.perform(batch) == [True] * 3
+        finally:
+            ended = admin.command("configureFailPoint", "onPrimaryTransactionalWrite", mode="off")
+        assert ended["count"] > begun["count"], "the connection was broken"
+        assert through_election(lambda: store.perform(batch)) == [True] * 3
+        assert store.perform([GetField(OTHER, "data", "list")]) == [(True, [1])]
 
 
 def test_a_batch_ends_when_a_single_server_was_restarted_in_its_middle(
