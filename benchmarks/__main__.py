@@ -17,6 +17,7 @@ QUESTIONS = (
 LONG_QUESTIONS = (
     "blobs",
     "calls",
+    "far_laptop",
     "four_hosts",
     "half_broken",
     "hundred_nodes",

@@ -9,7 +9,6 @@ Invariants:
 """
 
 import os
-from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cache
@@ -43,6 +42,7 @@ from meshflow.tasks.started_scripts import missing_script
 from meshflow.tasks.step import Step
 from meshflow.tasks.table_task import TableTask
 from meshflow.views.plan import PlannedTask, Prospect, step_names
+from meshflow.volumes import read_ahead
 from meshflow.volumes.keys import format_keys
 
 
@@ -106,22 +106,28 @@ class DagPlanner:
         for task, step in enumerate(step_names(fold.tasks.names[: len(spec.tasks)])):
             yield from self._planned(task, step)
 
-    def _visit_from(self, first: Sequence[int]) -> None:
-        fold, ready = self._fold, deque(first)
+    def _visit_from(self, ready: Sequence[int]) -> None:
+        visit_all = read_ahead.each if self._mode.is_dry else map  # Adoption writes between its lookups.
         while ready:
-            task = ready.popleft()
-            if task in self._visited or not (fold.is_open(task) or self._can_split(task) or task == self._early_search):
-                continue
-            self._visited.add(task)
-            if fold.tasks.shapes[task].is_remover or (report := self._visit(task)) is None:
-                continue
-            end = finished_entry(report, fold, "")
-            if end.retry:
-                self._visited.remove(task)
-            if end.labels:
-                self._labels[task] = end.labels.split("\n")
-            ready += [*fold.apply(end).ready, *fold.instances(task)]
-            self._unasked += [fold.instances(task)[at] for at in self._unasked_rows.pop(task, ())]
+            ready = [task for successors in visit_all(self._advance, ready) for task in successors]
+
+    def _advance(self, task: int) -> Sequence[int]:
+        """Visit a task, and return those that may be ready then. `read_ahead` may end the visit, and repeat it."""
+        fold = self._fold
+        if task in self._visited or not (fold.is_open(task) or self._can_split(task) or task == self._early_search):
+            return ()
+        report = None if fold.tasks.shapes[task].is_remover else self._visit(task)
+        self._visited.add(task)
+        if report is None:
+            return ()
+        end = finished_entry(report, fold, "")
+        if end.retry:
+            self._visited.remove(task)
+        if end.labels:
+            self._labels[task] = end.labels.split("\n")
+        successors = [*fold.apply(end).ready, *fold.instances(task)]
+        self._unasked += [fold.instances(task)[at] for at in self._unasked_rows.pop(task, ())]
+        return successors
 
     def _next_search(self) -> tuple[int, ...]:
         """The search of a checkpoint that can find the files of the kept rows, although other rows would run."""

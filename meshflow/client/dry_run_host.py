@@ -22,6 +22,7 @@ from meshflow.tasks.table_task import TableTask
 from meshflow.tasks.temporary_files import lacking
 from meshflow.tasks.wait_task import WaitTask
 from meshflow.views.plan import Prospect
+from meshflow.volumes import read_ahead
 
 
 def makes_rows(task: BaseTask) -> bool:
@@ -94,7 +95,8 @@ class _Receipt(Struct):
     step: Step
 
     def find(self, data: MultiTaskData, *, is_wanted: bool) -> AttemptEnd | None:
-        judgement = self.host.judge.judge(self.attempt, self.step, data, is_wanted=is_wanted)
+        with read_ahead.repeatable():
+            judgement = self.host.judge.judge(self.attempt, self.step, data, is_wanted=is_wanted)
         self.host.finding = judgement.prospect, judgement.why
         result = judgement.result
         if result is None:

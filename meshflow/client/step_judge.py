@@ -3,7 +3,7 @@
 Outputs that are gone may be adopted as *stand-ins*. If a step turns out to need one, its maker is not adopted.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import cache, cached_property, partial
 from typing import NamedTuple
@@ -31,6 +31,7 @@ from meshflow.tasks.step import Step
 from meshflow.tasks.step_receipt import DAMAGED, Result, StepReceipt
 from meshflow.tasks.temporary_files import lasting_outputs
 from meshflow.views.plan import Prospect
+from meshflow.volumes import read_ahead
 from meshflow.volumes.keys import RESERVED, covers, format_keys
 from meshflow.volumes.patterns import Pattern
 from meshflow.volumes.receipt import decode
@@ -234,5 +235,16 @@ def _check_scripts(step: Step, scripts: Sequence[str], inputs: Sequence[str]) ->
 
 def _gone_outputs(volume: Volume) -> list[str]:
     storage = Storage(volume, Access.READ)
-    receipts = (decode(storage.read_note(f"receipts/{name}")) for name in storage.names_in(f"{RESERVED}/receipts/"))
-    return [key for key in {key for each in receipts if each for key in each.outputs} if not storage.exists(key)]
+
+    def outputs_in(name: str) -> Iterable[str]:
+        with read_ahead.repeatable():
+            receipt = decode(storage.read_note(f"receipts/{name}"))
+        return [*receipt.outputs] if receipt else []
+
+    def exists(key: str) -> bool:
+        with read_ahead.repeatable():
+            return storage.exists(key)
+
+    names = storage.names_in(f"{RESERVED}/receipts/")
+    keys = [*{key for outputs in read_ahead.each(outputs_in, names) for key in outputs}]
+    return [key for key, is_there in zip(keys, read_ahead.each(exists, keys), strict=True) if not is_there]

@@ -166,6 +166,8 @@ class StepReceipt:
 
     def _with_outputs(self, receipt: Receipt, *, is_replaced: bool) -> FoundReceipt:
         outputs, replaced, absent = {}, [], dict[str, None]()
+        if self.storage.is_served:
+            self.storage.expect_outputs({key: file.state for key, file in receipt.outputs.items()})
         for key, file in receipt.outputs.items():
             state = self.storage.state(key, file.state)
             if state is file.state:

@@ -54,6 +54,12 @@ class FileStates(Connection):
             raise self._missing(key)
         return state
 
+    def expect_outputs(self, earlier: Mapping[str, FileState]) -> None:
+        """Announce calls of `state` with these arguments. Only a served folder gains from this."""
+
+    def expect_inputs(self, earlier: Mapping[str, FileState | None]) -> None:
+        """The same for `existing_state` and `mode`."""
+
     def last_state(self, key: str, size: int, sha256: str) -> FileState:
         """The state of a file that this process has read or written with this content."""
         known = checksums.recall(self._url(key))

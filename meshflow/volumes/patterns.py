@@ -11,6 +11,7 @@ from functools import cached_property
 from itertools import takewhile
 from typing import Protocol
 
+from meshflow.volumes import read_ahead
 from meshflow.volumes.keys import RESERVED, is_tree, without_caches
 
 _TOKEN = re.compile(r"\$([$*])|\$([A-Za-z_]\w*)|\$\{([A-Za-z_]\w*)\}|\*", re.ASCII)
@@ -104,6 +105,11 @@ class Pattern:
 
     def search(self, folders: Folders) -> list[str]:
         """The keys that fit on a volume. Only folders that may have such keys are listed."""
+
+        def names_in(folder: str) -> Sequence[str]:
+            with read_ahead.repeatable():
+                return folders.names_in(folder)
+
         found = ["/" if self.text.startswith("/") else ""]
         for part in map(Pattern, re.findall(r"[^/]+/?", self.text)):
             start = part.literals[0]
@@ -112,8 +118,8 @@ class Pattern:
                 continue
             found = [
                 folder + name
-                for folder in found
-                for name in with_prefix(folders.names_in(folder), start)
+                for folder, names in zip(found, read_ahead.each(names_in, found), strict=True)
+                for name in with_prefix(names, start)
                 if part.match(name) and (start or not name.startswith(".")) and folder + name != f"{RESERVED}/"
             ]
         found = without_caches(found, self.text)

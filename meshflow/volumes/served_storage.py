@@ -6,15 +6,16 @@ content of inputs and outputs crosses the network, and an input that is in the `
 
 import hashlib
 import os
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from meshflow.errors import MeshflowError
 from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.system.permissions import current_umask
 from meshflow.values.channel import Channel
-from meshflow.volumes import checksums, diversion, file_cache, run_folders
+from meshflow.volumes import checksums, diversion, file_cache, read_ahead, run_folders
 from meshflow.volumes.checksums import FileState
 from meshflow.volumes.connection import TRIES, Access, StrPath, describe
 from meshflow.volumes.file_ref import FileRef
@@ -24,7 +25,7 @@ from meshflow.volumes.storage import Draft, Storage
 from meshflow.volumes.volume import Volume
 
 if TYPE_CHECKING:
-    from meshflow.volumes.server_link import ServerLink
+    from meshflow.volumes.server_link import Request, ServerLink
 
 _writable: set[object] = set()
 
@@ -48,11 +49,22 @@ class ServedStorage(Storage):
         self.ignored_links = []
 
     def _call(self, method: str, *arguments: Any, transfer: Callable[[Channel], object] | None = None) -> Any:
+        return self._link.call(self._request(method, *arguments), transfer)
+
+    def _look_up(self, method: str, *arguments: Any) -> Any:
+        return self._link.look_up(self._request(method, *arguments))
+
+    def _expect(self, method: str, arguments: Iterable[Sequence[Any]]) -> None:
+        if (lookups := read_ahead.current.get()) is not None:
+            for each in arguments:
+                lookups.expect(self._link, self._request(method, *each))
+
+    def _request(self, method: str, *arguments: Any) -> "Request":
         request = {"method": method, "arguments": arguments, "volume": self._volume.name, "access": self._access.name}
         if self._declared and arguments and isinstance(key := arguments[0], str) and is_outside(key):
             ends = [len(key), *(at + 1 for at, character in enumerate(key) if character == "/")]
             request["declared"] = [key[:end] for end in ends if key[:end] in self._declared]
-        return self._link.call(dict(request), transfer)
+        return dict(request)
 
     def declare(self, name: str) -> None:
         """Note the inputs outside the volume, which the server gives only to a step that declares them."""
@@ -66,34 +78,43 @@ class ServedStorage(Storage):
 
     def keys_below(self, tree: str) -> list[str]:
         """The keys below a folder, from the server."""
-        keys, self.ignored_links = self._call("keys_and_links", tree)
+        keys, self.ignored_links = self._look_up("keys_and_links", tree)
         return list(keys)
 
     def names_in(self, folder: str) -> Sequence[str]:
         """The names in a folder, from the server."""
-        return list(self._call("names_in", folder))
+        return list(self._look_up("names_in", folder))
 
     def broken_links_in(self, folder: str) -> list[str] | None:
         """The links that are broken on the serving host."""
-        names = self._call("broken_links_in", folder)
+        names = self._look_up("broken_links_in", folder)
         return None if names is None else list(names)
 
     def exists(self, key: str) -> bool:
         """Whether the server has the file."""
-        return bool(self._call("exists", key))
+        return bool(self._look_up("exists", key))
 
     def mode(self, key: str) -> int | None:
         """The permissions of a file on the serving host."""
-        return int(self._call("mode", key))
+        return int(self._look_up("mode", key))
 
     def state(self, key: str, earlier: FileState | None = None) -> FileState | None:
         """The state of a file, which the server computes."""
-        found = self._call("state", key, earlier)
+        found = self._look_up("state", key, earlier)
         return None if found is None else self._remembered(key, found, earlier)
 
     def existing_state(self, key: str, earlier: FileState | None = None) -> FileState:
         """As `state`, for a file that may be missing."""
-        return self._remembered(key, self._call("existing_state", key, earlier), earlier)
+        return self._remembered(key, self._look_up("existing_state", key, earlier), earlier)
+
+    def expect_outputs(self, earlier: Mapping[str, FileState]) -> None:
+        """Let `state` share a round trip for these files."""
+        self._expect("state", earlier.items())
+
+    def expect_inputs(self, earlier: Mapping[str, FileState | None]) -> None:
+        """Let `existing_state` and `mode` share a round trip for these files."""
+        self._expect("existing_state", earlier.items())
+        self._expect("mode", ([key] for key in earlier))
 
     def _remembered(self, key: str, fields: Sequence[Any], earlier: FileState | None = None) -> FileState:
         checksums.remember(self._url(key), state := FileState(*fields))
@@ -101,15 +122,15 @@ class ServedStorage(Storage):
 
     def has_size(self, ref: FileRef) -> bool:
         """Whether the file on the serving host has this size."""
-        return bool(self._call("has_size", *_fields(ref)))
+        return bool(self._look_up("has_size", *_fields(ref)))
 
     def linked_dependencies(self, key: str) -> list[Dependency]:
         """The dependencies on the targets of links, as the serving host resolves them."""
-        return [Dependency(Kind(kind), *rest) for kind, *rest in self._call("linked_dependencies", key)]
+        return [Dependency(Kind(kind), *rest) for kind, *rest in self._look_up("linked_dependencies", key)]
 
     def read_note(self, name: str) -> bytes:
         """Read a receipt from the server."""
-        return str(self._call("read_note", name)).encode("latin-1")
+        return str(self._look_up("read_note", name)).encode("latin-1")
 
     # --- reading ---
 
@@ -145,21 +166,33 @@ class ServedStorage(Storage):
 
     def _download(self, key: str, size: int, target: StrPath, cached_as: str = "") -> str:
         """Returns the checksum of what has arrived."""
-        received = ""
+        download = _Download(target, size, cached_as)
+        self._call("send_file", key, transfer=download.receive)
+        return download.sha256
 
-        def receive(channel: Channel) -> None:
-            nonlocal received
-            digest = hashlib.sha256()
-            caching = file_cache.writing(cached_as, size) if cached_as else nullcontext(len)
-            with open(target, "wb") as file, caching as add_to_cache:
-                for piece in channel.pieces():
-                    file.write(piece)
-                    add_to_cache(piece)
-                    digest.update(piece)
-            received = digest.hexdigest()
-
-        self._call("send_file", key, transfer=receive)
-        return received
+    def fetch_versions(self, wanted: Sequence[tuple[FileRef, StrPath]]) -> list[MeshflowError | None]:
+        """As `fetch_version` for each file and its target, in shared round trips and without the cache. Returns the
+        error of each file; None: it was copied."""
+        places = [*self._link.answers_to(self._request("find_version", *_fields(ref)) for ref, _ in wanted)]
+        problems = [place.error for place in places]
+        downloads = {at: _Download(target) for at, (_, target) in enumerate(wanted) if problems[at] is None}
+        calls = ((self._request("send_file", places[at].result[0]), each.receive) for at, each in downloads.items())
+        try:
+            answers = [*self._link.call_all(calls)]
+        except OSError as problem:
+            failure = self._copy_failure(problem, wanted[0][0].key, wanted[0][1])
+            return [earlier or failure for earlier in problems]
+        for (at, download), answer in zip(downloads.items(), answers, strict=True):
+            ref, target = wanted[at]
+            try:
+                answer.value()
+                if download.sha256 == ref.sha256:
+                    self._copy_metadata(places[at].result[2], target)
+                else:  # It was replaced after it was found.
+                    self.fetch_version(ref, target)
+            except MeshflowError as problem:
+                problems[at] = problem
+        return problems
 
     # --- writing ---
 
@@ -213,6 +246,27 @@ class ServedStorage(Storage):
     def remove_empty(self, trees: Sequence[str]) -> None:
         """Let the server remove empty folders."""
         self._call("remove_empty", trees)
+
+
+class _Download:
+    """Receives one file. With `cached_as`, a file of this size is also added to the cache."""
+
+    def __init__(self, target: StrPath, size: int = 0, cached_as: str = "") -> None:
+        self.sha256 = ""
+        """The checksum of what has arrived."""
+        self._target = target
+        self._size = size
+        self._cached_as = cached_as
+
+    def receive(self, channel: Channel) -> None:
+        digest = hashlib.sha256()
+        caching = file_cache.writing(self._cached_as, self._size) if self._cached_as else nullcontext(len)
+        with open(self._target, "wb") as file, caching as add_to_cache:
+            for piece in channel.pieces():
+                file.write(piece)
+                add_to_cache(piece)
+                digest.update(piece)
+        self.sha256 = digest.hexdigest()
 
 
 def _fields(ref: FileRef) -> tuple[str, int, str, int | None]:

@@ -30,7 +30,7 @@ from meshflow.models.task_data import MultiTaskData
 from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.protocol.outcomes import Topic
 from meshflow.system.file_times import is_whole, unsettled_s
-from meshflow.volumes import file_cache, hdf5_links, lost_paths, remarks, run_folders, stale_files
+from meshflow.volumes import file_cache, hdf5_links, lost_paths, read_ahead, remarks, run_folders, stale_files
 from meshflow.volumes.checksums import FileState
 from meshflow.volumes.connection import WORK_AREA
 from meshflow.volumes.errors import RepeatStep
@@ -617,7 +617,10 @@ class Staging:
         Raises: as `folder`.
         """
         found: dict[str, File] = {}
-        for each in [*inputs, *self._implicit_keys()]:
+        wanted = [*inputs, *self._implicit_keys()]
+        if read_ahead.current.get() is not None and self._volume is not None:
+            self._expect_single_files(wanted, earlier)
+        for each in wanted:
             produced, is_complete = self._made_earlier(each)
             for key, ref in produced.items():
                 found[key] = File(FileState(ref.size, ref.sha256), ref.mode)
@@ -626,12 +629,22 @@ class Staging:
                     if script not in produced:
                         found[script] = self._scripts.file(key)
                         self.declared_scripts.append(self._scripts.dependency(key))
-            for storage, key in self._external_files(str(each), produced, is_complete=is_complete):
+            external = self._external_files(str(each), produced, is_complete=is_complete)
+            for storage, key in external:
+                if storage.is_served:
+                    storage.expect_inputs({key: earlier[key].state if key in earlier else None})
+            for storage, key in external:
                 state = storage.existing_state(key, earlier[key].state if key in earlier else None)
                 is_same = key in earlier and state is earlier[key].state  # A `chmod` changes the stamp.
                 found[key] = earlier[key] if is_same else File(state, (storage.mode(key) or 0) & S_IXUSR or None)
                 storage.record(Kind.INPUT, key, state.sha256)
         return found
+
+    def _expect_single_files(self, inputs: Sequence[str | FileRef], earlier: Mapping[str, File]) -> None:
+        """Let the lookups of a step with many inputs share a round trip."""
+        names = (each for each in inputs if isinstance(each, str) and each != ALL and not is_tree(each))
+        keys = [each for each in names if not is_outside(each) and not self._made_earlier(each)[0]]
+        self.storage.expect_inputs({key: earlier[key].state if key in earlier else None for key in keys})
 
     @contextmanager
     def opened(self, wanted: str | FileRef) -> Iterator[BinaryIO]:

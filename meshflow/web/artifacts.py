@@ -40,6 +40,7 @@ from meshflow.strict_json import dumps
 from meshflow.tasks.calls_task import DAG_NAME
 from meshflow.views.references import NotFound
 from meshflow.views.rows import Row, rows_of, tally, with_problem
+from meshflow.volumes.file_access import FileReader
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.output_files import outputs_of, without_files
 from meshflow.web.attachments import safe_name
@@ -65,6 +66,8 @@ _MAX_INSTANCES = 200
 _MAX_FILES = 500
 _MAX_SHOWN_FILES = 50
 _MAX_NOTEBOOKS = 20
+_ASKED_NOTEBOOKS = 50
+"""The store is asked for the notebooks of so many tasks at a time. Most tasks have none."""
 _MAX_RETRIES = 20
 """The notebook of a reused task is looked for in so many earlier runs."""
 _MAX_CHARS = 24 * 1024 * 1024
@@ -94,6 +97,7 @@ def list_artifacts(client: "Client", view: "RunView", task: str = "", *, is_offl
         found = [each for each in found if each.state is State.COMPLETED]  # A map has, once it is split.
         reader.read(dag, found[: max(0, _MAX_TASKS - total)])
         total += len(found)
+    reader.read_files()
     return document(
         "made",
         view.run,
@@ -125,7 +129,7 @@ def download(client: "Client", run: "RunHandle", query: Mapping[str, str], file:
         raise NotFound(f"task {task!r} has made no file {query['file']!r}")
     if "notebook" in query:
         reader = _Reader(client, view := run.view(), False)
-        if not (content := next(filter(None, (reader.notebook(*each) for each in _started(view, task))), None)):
+        if not (content := next((each for _, _, each in reader.notebooks(_started(view, task))), None)):
             raise NotFound(f"task {task!r} has executed no notebook")
         file.write(content)
         return _notebook_name(content)
@@ -185,6 +189,8 @@ class _Reader:
     def __init__(self, client: "Client", view: "RunView", is_offline: bool) -> None:
         self.results: list[Document] = []
         self.files: list[Document] = []
+        self._shown_files: list[tuple[FileRef, Document]] = []
+        """Those of `files` that get their parts from `read_files`."""
         self._notebooks: list[Document] = []
         self._client, self._view = client, view
         self._remaining_chars = _MAX_CHARS
@@ -227,25 +233,35 @@ class _Reader:
         return found
 
     def read_notebooks(self, tasks: Sequence[tuple["DagView", "TaskView"]]) -> None:
-        for dag, task in tasks:
-            if len(self._notebooks) == _MAX_NOTEBOOKS:
-                return
-            if content := self.notebook(dag, task):
-                name, query = _notebook_name(content), {"task": f"{dag.name}/{task.name}", "notebook": "1"}
-                more = {
-                    "key": json.loads(content)["metadata"]["name"],
-                    "state": task.state.value,
-                    "parts": self.render(partial(parts_of_file, ".ipynb", content)),
-                    "downloads": self._embedded(name, content) if self._is_offline else [self._link(name, **query)],
-                }
-                self._notebooks.append(
-                    document("notebook", f"{dag.run}/{task.name}", dag=dag.name, task=task.name, **more)
-                )
+        for dag, task, content in islice(self.notebooks(tasks), _MAX_NOTEBOOKS):
+            name, query = _notebook_name(content), {"task": f"{dag.name}/{task.name}", "notebook": "1"}
+            more = {
+                "key": json.loads(content)["metadata"]["name"],
+                "state": task.state.value,
+                "parts": self.render(partial(parts_of_file, ".ipynb", content)),
+                "downloads": self._embedded(name, content) if self._is_offline else [self._link(name, **query)],
+            }
+            self._notebooks.append(document("notebook", f"{dag.run}/{task.name}", dag=dag.name, task=task.name, **more))
 
-    def notebook(self, dag: "DagView", task: "TaskView") -> bytes | None:
-        key = notebook_key(dag.name, task.name)
-        found = (self._client.ask(GetBlob(run, key)) for run in (self._retried if task.is_reused else [dag.run]))
-        return next((each for each in found if isinstance(each, bytes)), None)
+    def notebooks(self, tasks: Sequence[tuple["DagView", "TaskView"]]) -> Iterator[tuple["DagView", "TaskView", bytes]]:
+        """Those of the tasks that have executed a notebook, each with that notebook."""
+        for start in range(0, len(tasks), _ASKED_NOTEBOOKS):
+            group = tasks[start : start + _ASKED_NOTEBOOKS]
+            found = self._stored_notebooks(group)
+            yield from ((dag, task, found[place]) for place, (dag, task) in enumerate(group) if found.get(place))
+
+    def _stored_notebooks(self, tasks: Sequence[tuple["DagView", "TaskView"]]) -> dict[int, bytes]:
+        """By the places of their tasks. Each round asks the next run that may have the notebook of a task."""
+        keys = [notebook_key(dag.name, task.name) for dag, task in tasks]
+        runs = [self._retried if task.is_reused else [dag.run] for dag, task in tasks]
+        found: dict[int, bytes] = {}
+        for depth in range(max(map(len, runs))):
+            places = [place for place, own in enumerate(runs) if place not in found and depth < len(own)]
+            if not places:
+                break
+            answers = self._client.mesh.perform([GetBlob(runs[place][depth], keys[place]) for place in places])
+            found |= {place: each for place, each in zip(places, answers, strict=True) if isinstance(each, bytes)}
+        return found
 
     def document_parts(self) -> list[Part]:
         fields = _document(self._client, self._view.run)
@@ -412,24 +428,32 @@ class _Reader:
             own = file.key.rpartition("/")[2]
             downloads = [] if self._is_offline else [self._link(own, task=f"{dag.name}/{name}", file=file.key)]
             is_shown = len(self.files) < _MAX_SHOWN_FILES and file.size <= MAX_BYTES
-            parts = self.render(partial(self._file_parts, file, downloads)) if is_shown else []
             place = f"{file.volume.url.rstrip('/')}/{file.key}"
             more = {
                 "key": file.key,
                 "size_bytes": file.size,
                 "sha256": file.sha256,
-                "parts": parts,
+                "parts": [],
                 "downloads": downloads,
             }
             self.files.append(document("file", place, dag=dag.name, task=name, volume=file.volume.name, **more))
+            if is_shown:
+                self._shown_files.append((file, self.files[-1]))
         return data
 
-    def _file_parts(self, file: FileRef, downloads: list[dict[str, str]]) -> list[Part]:
+    def read_files(self) -> None:
+        """Give the files their parts. This comes last, so that the files of other hosts are fetched together."""
+        with FileReader(file for file, _ in self._shown_files) as reader:
+            for file, shown in self._shown_files:
+                shown["parts"] = self.render(partial(self._file_parts, reader, file, shown["downloads"]))
+
+    def _file_parts(self, reader: FileReader, file: FileRef, downloads: list[dict[str, str]]) -> list[Part]:
         """In a report, this adds the file to its `downloads`."""
-        copy_file(file, content := io.BytesIO())
+        with reader.opened(file) as opened:
+            content = opened.read()
         if self._is_offline:
-            downloads += self._embedded(file.key.rpartition("/")[2], content.getvalue())
-        return parts_of_file(file.key, content.getvalue())
+            downloads += self._embedded(file.key.rpartition("/")[2], content)
+        return parts_of_file(file.key, content)
 
 
 def _has_secret_name(value: Any, depth: int = 4) -> bool:

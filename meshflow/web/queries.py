@@ -85,9 +85,9 @@ class QueryRequest(NamedTuple):
 class QueryContext:
     """The mesh of the page."""
 
-    def __init__(self, client: "Client") -> None:
+    def __init__(self, client: "Client", views: ViewCache | None = None) -> None:
         self.client = client
-        self.views = ViewCache(client)
+        self.views = views or ViewCache(client)
         self.summaries = Summaries(client, self._view_of)
 
     @contextmanager

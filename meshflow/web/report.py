@@ -24,6 +24,7 @@ from meshflow.web.artifacts import list_artifacts
 from meshflow.web.files import PAGE
 from meshflow.web.queries import QueryRequest
 from meshflow.web.sources import sources
+from meshflow.web.views import ViewCache
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
@@ -49,7 +50,7 @@ def report(client: "Client", run: "RunHandle") -> str:
     Raises:
         NoMesh, StoreUnavailable: the mesh does not answer.
     """
-    context, address = queries.QueryContext(client), f"runs/{run.id}"
+    context, address = queries.QueryContext(client, ViewCache(client, only_run=run)), f"runs/{run.id}"
     with closing(context.views):
         answers = without_passwords(_answers(context, run))
     return _page(answers, _plain(answers[address], answers[f"{address}/tasks"]))

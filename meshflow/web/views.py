@@ -140,9 +140,12 @@ def _attempt_event(
 class ViewCache:
     """The views of runs. All threads can use them."""
 
-    def __init__(self, client: "Client") -> None:
+    def __init__(self, client: "Client", only_run: "RunHandle | None" = None) -> None:
+        """`only_run`: one thread reads this run for a moment, as for a report. That needs no further connection, and
+        no repeated search for the run."""
         self._client = client
-        self._mesh = client.mesh.clone()
+        self._only_run = only_run
+        self._mesh = client.mesh.clone() if only_run is None else client.mesh
         self._mesh_lock = threading.Lock()
         self._lock = threading.Lock()
         self._runs: OrderedDict[str, CachedRun] = OrderedDict()
@@ -155,7 +158,9 @@ class ViewCache:
             NotFound: there is no such run.
             NoMesh, StoreUnavailable: the mesh does not answer.
         """
-        run = self._client._run_anywhere(reference)
+        run = self._only_run
+        if run is None or run.id != reference:
+            run = self._client._run_anywhere(reference)
         with self._lock:
             cached = self._runs[run.id] = self._runs.get(run.id) or CachedRun(run, self._mesh, self._mesh_lock)
             self._runs.move_to_end(run.id)
@@ -167,7 +172,8 @@ class ViewCache:
 
     def close(self) -> None:
         """Release the connection to the mesh."""
-        self._mesh.close()
+        if self._only_run is None:
+            self._mesh.close()
 
     def _is_full(self) -> bool:
         *older, _ = self._runs.values()

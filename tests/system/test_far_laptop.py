@@ -13,6 +13,7 @@ from meshflow.testing.lab.firewalls import set_firewall
 from meshflow.testing.lab.line_model import Quality
 from meshflow.testing.lab.lines import Line
 from tests.patience import PATIENCE_S
+from tests.skips import LONG
 from tests.system.far import CONNECT, SHORT_LINE, far_lab
 from tests.system.real_mesh import eventually
 
@@ -145,9 +146,15 @@ BREAKS = {"ssh is killed": kill_ssh, "new address": lambda far: far.lab.readdres
 @pytest.mark.parametrize(
     ("what", "way", "trouble"),
     [
-        *[(what, "ssh", "ssh is killed") for what in TRANSFERS],
-        *[(what, "vpn", "new address") for what in ("result", "huge result", "served file")],
-        ("submission", "ssh", "new address"),
+        ("submission", "ssh", "ssh is killed"),
+        ("served file", "ssh", "ssh is killed"),
+        ("result", "vpn", "new address"),
+        ("huge result", "vpn", "new address"),
+        pytest.param("result", "ssh", "ssh is killed", marks=LONG),
+        pytest.param("huge result", "ssh", "ssh is killed", marks=LONG),
+        pytest.param("argument of a call", "ssh", "ssh is killed", marks=LONG),
+        pytest.param("submission", "ssh", "new address", marks=LONG),
+        pytest.param("served file", "vpn", "new address", marks=LONG),
     ],
 )
 def test_a_transfer_on_a_slow_line_continues_after_a_break(far, what, way, trouble):

@@ -422,10 +422,7 @@ import asyncio, meshflow
 with meshflow.Client(connect="ssh://login") as client:
     assert client.submit("job.py", {"size": 70_000_000}).result() == b"x" * 70_000_000
     print(*client.map_durable(abs, [-1, -2]).results())
-    try:
-        client.map(abs, [-1])
-    except meshflow.MeshflowError as problem:
-        print(problem)
+    print(*client.gather(client.map(abs, [-3])))
     print("\\n".join(sorted(each.state for each in client.nodes())), flush=True)
 print("closed", flush=True)
 input()
@@ -449,7 +446,7 @@ def test_a_laptop_works_through_one_login_and_keeps_nothing(hosts: Hosts) -> Non
         assert (clients_of_ssh(laptop), lab1.login_count) == ([], logins + 2)
         assert program.communicate("\n", PATIENCE_S) == ("done\n", "")
     assert lines[0] == "1 2\n"
-    assert "use client.map_durable" in lines[1]
+    assert lines[1] == "3\n"
     assert laptop.run("env MESHFLOW_CONNECT=ssh://root@login:22 meshflow result").stdout == "done\n"
     for command in ("key rotate", "store backup file"):
         assert "type this there" in laptop.run(f"{LOGIN} {command}", 2).stderr

@@ -18,7 +18,7 @@ from meshflow.node.side_process import program_of
 from meshflow.protocol.folders import AskFolder, BoundFolder, ServerReport
 from meshflow.protocol.structs import from_line, to_line
 from meshflow.system.folder_identity import MARKER, identify
-from meshflow.values.channel import Channel
+from meshflow.values.channel import Channel, ChannelBroken
 from meshflow.volumes import FileRef, MissingFile, Volume, VolumeFailed
 from meshflow.volumes.fence import fence
 from meshflow.volumes.served_storage import ServedStorage
@@ -211,3 +211,40 @@ def test_a_submission_and_a_first_write_both_hide_the_reserved_folder_from_git(t
     identify(str(tmp_path / "submitted"), MARKER)
     Storage(Volume("lab", str(tmp_path / "written"))).check_writable()
     assert [each.read_text() for each in tmp_path.glob("*/.meshflow/.gitignore")] == ["*\n"] * 2
+
+
+def many_files(top, count):
+    """The references to new files, each with a target."""
+    wanted = []
+    for number in range(count):
+        content = f"file {number}".encode()
+        (top / str(number)).write_bytes(content)
+        ref = FileRef(Volume("lab", top), str(number), "text", len(content), hashlib.sha256(content).hexdigest())
+        wanted.append((ref, top.parent / f"copy{number}"))
+    return wanted
+
+
+def test_a_missing_or_changed_file_fails_alone_among_many(served, top):
+    wanted = many_files(top, 400)
+    (top / "3").unlink()
+    (top / "300").write_text("other")
+    problems = served.fetch_versions(wanted)
+    assert [at for at, problem in enumerate(problems) if problem is not None] == [3, 300]
+    assert all(path.read_text() == f"file {at}" for at, (_, path) in enumerate(wanted) if problems[at] is None)
+
+
+def test_after_a_break_only_the_remaining_files_are_fetched(served, top, monkeypatch):
+    wanted = many_files(top, 10)
+    real = Channel.pieces
+    begun = []
+
+    def break_once(channel):
+        begun.append(channel)
+        if len(begun) == 7:
+            raise ChannelBroken("cut")
+        return real(channel)
+
+    monkeypatch.setattr(Channel, "pieces", break_once)
+    assert served.fetch_versions(wanted) == [None] * 10
+    assert [path.read_text() for _, path in wanted] == [f"file {at}" for at in range(10)]
+    assert len(begun) == 11

@@ -2,9 +2,12 @@
 
 import math
 from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING
 
-from meshflow.network.mesh_key import MeshKey
 from meshflow.network.problems import Unreachable
+
+if TYPE_CHECKING:  # It imports ZeroMQ.
+    from meshflow.network.mesh_key import MeshKey
 
 
 class Route:
@@ -15,7 +18,7 @@ class Route:
     only their own ports."""
 
     def __init__(
-        self, addresses: Callable[[], Sequence[str]] = list, keys: Callable[[], Sequence[MeshKey]] = tuple
+        self, addresses: Callable[[], Sequence[str]] = list, keys: Callable[[], Sequence["MeshKey"]] = tuple
     ) -> None:
         self._find_addresses = addresses
         self._find_keys = keys
@@ -28,7 +31,7 @@ class Route:
         """
         return self._find_addresses()
 
-    def keys(self) -> Sequence[MeshKey]:
+    def keys(self) -> Sequence["MeshKey"]:
         """The keys of the mesh."""
         return self._find_keys()
 

@@ -1,11 +1,12 @@
 """Copies the output files of a run to this computer (`meshflow files --to`)."""
 
 import os
+import shutil
 from collections.abc import Sequence
 from pathlib import Path
 
 from meshflow.errors import UsageError
-from meshflow.session.runs.exports import copy_file
+from meshflow.volumes.file_access import FileReader
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.file_states import size_and_checksum
 from meshflow.volumes.keys import format_keys, validate_key
@@ -24,19 +25,21 @@ def copy_files(files: Sequence[FileRef], folder: Path) -> int:
         present = {path: size_and_checksum(path)[1] for path in wanted if path.exists()}
         if other := [str(path) for path, sha256 in present.items() if sha256 != wanted[path].sha256]:
             raise UsageError(f"this would replace {format_keys(other, 3)}; remove such files, or name another folder")
-        for path in wanted.keys() - present.keys():
-            _copy(wanted[path], path)
+        absent = {path: file for path, file in wanted.items() if path not in present}
+        with FileReader(absent.values()) as reader:
+            for path, file in absent.items():
+                _copy(reader, file, path)
     except OSError as problem:
         raise UsageError(f"the files cannot be copied to {folder}: {problem}") from None
     return len(wanted) - len(present)
 
 
-def _copy(file: FileRef, path: Path) -> None:
+def _copy(reader: FileReader, file: FileRef, path: Path) -> None:
     path.parent.mkdir(parents=True, exist_ok=True)
     draft = path.with_name(f".meshflow-{os.urandom(8).hex()}")
     try:
-        with draft.open("wb") as target:
-            copy_file(file, target)
+        with draft.open("wb") as target, reader.opened(file) as source:
+            shutil.copyfileobj(source, target)
         if (file.mode or 0) & 0o100:
             draft.chmod(draft.stat().st_mode | 0o100)
         draft.replace(path)
