@@ -302,7 +302,8 @@ def _failed_connection(target: Site, address: str, failure: Failure, sources: st
     if failure.port is Port.VALUES:
         return Finding(
             "value_port_closed",
-            f"{sources} cannot fetch large values from {name} ({failure.detail}), so these take the slower way over its own port",
+            f"{sources} cannot fetch large values from {name} ({failure.detail}), so these take the slower way over "
+            "its own port",
             f"let the hosts of the mesh connect to all TCP ports of {host}, because this port changes",
         )
     if failure.port is Port.REPLICA and member and member.replica:
