@@ -81,7 +81,7 @@ COMMANDS = {
     "monitor": Entry("lightflow:monitor", "Lightflow's spelling of events --follow.", ""),
 }
 
-LINUX_ONLY = ("run", "demo", "node", "up", "down", "debug", "key", "store", "environments", "deploy", "doctor", "chaos")
+LINUX_ONLY = ("demo", "node", "up", "down", "debug", "key", "store", "environments", "deploy", "doctor", "chaos")
 """The commands that start nodes or tasks, or work with the files of a host."""
 
 

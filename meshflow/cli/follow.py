@@ -110,6 +110,9 @@ def show_accepted(
     context = click.get_current_context()
     if output == "text":
         click.echo(run.id)
+    if not (follow or wait) and client._own_folders.is_needed_by(run.id):
+        hint("note: the run needs files of this computer, so this command waits for its end")
+        wait = True
     if follow or wait:
         try:
             on_end = partial(_list_outputs, run) if output == "text" else None

@@ -2,7 +2,7 @@
 
 import logging
 import os
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import TYPE_CHECKING
 
@@ -17,8 +17,11 @@ from meshflow.packing.submission import pack_dag
 from meshflow.pickling.buffers import load
 from meshflow.protocol.dependencies import SETTING, Dependency, Kind, Record
 from meshflow.protocol.folders import BoundFolder, server_of
+from meshflow.protocol.member import is_client_name
 from meshflow.protocol.requests import RemoveRun
 from meshflow.session.connection.inspection import ask_hosts, is_open
+from meshflow.system.folder_identity import is_own_folder
+from meshflow.system.node_paths import local_name
 from meshflow.tasks.calls_task import calls_dag
 from meshflow.tasks.mapping import row_identity
 from meshflow.views.references import WaitTimeout
@@ -67,10 +70,14 @@ class Inspector:
         host = None if self._client.connections.first.route.is_remote else os.uname().nodename
         local: dict[Dependency, None] = {}
         remote: list[tuple[str, Dependency]] = []
+        of_clients: dict[Dependency, BoundFolder] = {}
         for record in records:
             for each in record.dependencies:
-                owner = self._server_of(each) or record.host
-                if _is_for_nodes(each, is_remote=owner != host):
+                folder = self._folder_of(each)
+                owner = record.host if folder is None else server_of(folder.place, self._client.mesh.living()).host
+                if folder is not None and is_client_name(owner):
+                    of_clients[each] = folder
+                elif _is_for_nodes(each, is_remote=owner != host):
                     remote.append((owner, each))
                 else:
                     local[each] = None
@@ -90,12 +97,11 @@ class Inspector:
         found = differences([each for each in local if each.kind is not Kind.MODULE], view)
         with self._import_context() if modules else nullcontext():
             found |= differences(modules, view)
-        return found | self._ask_nodes(remote, differences_of_files, _WAIT_S, _UNSEEN)
+        return found | _on_clients(of_clients) | self._ask_nodes(remote, differences_of_files, _WAIT_S, _UNSEEN)
 
-    def _server_of(self, dependency: Dependency) -> str:
+    def _folder_of(self, dependency: Dependency) -> BoundFolder | None:
         path = f"{path_of(dependency)}/" if self._folders else ""
-        folder = next((each for each in self._folders if path.startswith(f"{each.path}/")), None)
-        return "" if folder is None else server_of(folder.place, self._client.mesh.living()).host
+        return next((each for each in self._folders if path.startswith(f"{each.path}/")), None)
 
     def _ask_nodes(
         self, used: Iterable[tuple[str, Dependency]], look: _Look, wait_s: float, unseen: str | None = None
@@ -178,6 +184,18 @@ def _ask_in_run(client: "Client", look: _Look, wanted: list[Dependency], wait_s:
 def other_versions_here(wanted: Sequence[Dependency]) -> dict[Dependency, str]:
     """As `Versions.differences`."""
     return Versions().differences(wanted)
+
+
+def _on_clients(used: Mapping[Dependency, BoundFolder]) -> dict[Dependency, str]:
+    """The changes in the folders of clients. Only its own client can look at such a folder."""
+    own = {folder for folder in {*used.values()} if is_own_folder(folder.identity)}
+    unseen = {each: f"?only {folder.server} has it" for each, folder in used.items() if folder not in own}
+    by_local = {_with_local_name(each): each for each, folder in used.items() if folder in own}
+    return unseen | {by_local[each]: state for each, state in differences_on_host(by_local).items()}
+
+
+def _with_local_name(dependency: Dependency) -> Dependency:
+    return dependency._replace(name=local_name(dependency.name)) if dependency.kind in ON_DISK else dependency
 
 
 def _is_for_nodes(dependency: Dependency, *, is_remote: bool) -> bool:

@@ -23,6 +23,7 @@ from meshflow.errors import NotRetryable, UsageError, WorkflowError
 from meshflow.ids import RunId, flow_run_id, new_run_id
 from meshflow.packing.submission import Submission
 from meshflow.protocol import wire
+from meshflow.protocol.folders import BoundFolder
 from meshflow.protocol.graph import DagDefinition
 from meshflow.protocol.messages import RunOpen
 from meshflow.protocol.records import RunRecord, State
@@ -30,6 +31,7 @@ from meshflow.protocol.requests import GetBlob
 from meshflow.session.runs.creation import run_id_in_errors, save_code
 from meshflow.session.runs.data import save_data
 from meshflow.session.runs.handle import RunHandle
+from meshflow.session.runs.own_folders import marked_folders
 from meshflow.store.base import perform_steps
 from meshflow.views.references import NotFound
 
@@ -157,7 +159,7 @@ class PlannedRetry:
         # The task of a flow finds the run of its flow if that exists, and otherwise starts the flow as a whole.
         parts = [each.start() for each in self._plan_parts()] if self._old.has_parts else []
         try:
-            with run_id_in_errors(self._run):
+            with self._client._own_folders.serving(self._run, self._folders()), run_id_in_errors(self._run):
                 record = perform_steps(self._client.mesh, self._retry.steps())
         except NotRetryable:
             for part in parts:
@@ -165,6 +167,11 @@ class PlannedRetry:
             raise
         self._client.mesh.hint(RunOpen(self._run))
         return RunHandle(self._client, record)
+
+    def _folders(self) -> tuple[BoundFolder, ...]:
+        if self._submission is not None:
+            return self._submission.spec.folders
+        return () if self._client.mesh.has_own_node() else marked_folders(self._client, self._old.run)
 
     def _plan_parts(self) -> list["PlannedRetry"]:
         """The retries of the unfinished flows that can keep results."""

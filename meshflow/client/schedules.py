@@ -263,7 +263,7 @@ class Schedules:
     ) -> "Submission":
         placement = Placement(current_folder(), bool(here), pool or "")
         check_placement(submission, placement, self._client.mesh)
-        submission = with_folders(submission, self._client.mesh)
+        submission = with_folders(submission, self._client.mesh, may_serve=False)
         submission = with_project(submission, self._client.mesh, placement, node_folder=node_folder)
         queues = {task.queue for dag in submission.dags.values() for task in dag.spec.tasks}
         submission = placed(with_loader(submission, variables or {}, deferred), placement)

@@ -200,7 +200,7 @@ class Node:
     def update_self(self, now: float, **fields: Unpack[MemberFields]) -> list[Effect]:
         """Change what this node says about its host and its store."""
         effects = self._propagate(self.membership.update_self(now, **fields), now)
-        if "host" in fields or "folder_claims" in fields:  # They decide which steps can reach their folders.
+        if fields.keys() & {"host", "folder_claims", "client_folders"}:  # They decide which steps reach their folders.
             self._jobs_at = now
             self._refresh_members()
         return effects

@@ -41,7 +41,7 @@ CODES = {
     "slots_busy": "All slots of the nodes that serve the queue are busy.",
     "no_node_with_resource": "No node that serves the queue has what the task needs.",
     "resource_busy": "Other tasks have what the task needs.",
-    "folder_unavailable": "The host that serves the folder of a volume is down.",
+    "folder_unavailable": "The host or laptop that serves a volume is down.",
     "waiting_for_pool": "No node fits now, but a pool starts batch jobs that do.",
     "pool_paused": "Only the jobs of a pool fit, and it is paused because they fail.",
     "limit_reached": "A task waits for its concurrency or rate, a schedule for its last run, or a node for the store.",
@@ -362,6 +362,10 @@ def _without(nodes: Sequence[Node], names: Sequence[str]) -> list[Node]:
 
 
 def _of_folder(folder: str, subject: str, since: float | None) -> Reason:
+    if HostPath.parse(folder).is_of_client:
+        text = f"waits for the folder {folder}: that computer is asleep or offline, or no longer follows the run"
+        text += "; the run continues when it is back, or when you follow the run there again"
+        return Reason("folder_unavailable", subject, text, since, fix="meshflow logs -f")
     text = f"waits for the folder {folder}: that host has no working node, or its disk does not answer"
     text += "; start a node there, or if that host is gone for good, rebind the folder on the host that has it now"
     return Reason("folder_unavailable", subject, text, since, fix=rebind_command(HostPath.parse(folder)))

@@ -6,7 +6,7 @@ from contextlib import suppress
 
 from meshflow.ids import NodeId
 from meshflow.node.side_process import SideProcess, side_process
-from meshflow.protocol.folders import AskFolder, FolderAnswer, ServerReport
+from meshflow.protocol.folders import AskFolder, FolderAnswer, ServerReport, ServerRequest, Ticket
 from meshflow.protocol.structs import from_line
 
 _IDLE_S = 60.0
@@ -21,14 +21,15 @@ class FileService:
         self._host, self._umask, self._send = host, umask, send
         self._task: asyncio.Task[None] | None = None
         self._server: SideProcess | None = None
-        self._first_asks: list[tuple[NodeId, AskFolder]] = []
+        self._first_asks: list[ServerRequest] = []
 
-    def handle(self, asker: NodeId, ask: AskFolder) -> None:
-        """Pass a request on. If the server has just ended, the asker repeats the request."""
+    def handle(self, asker: NodeId, ask: AskFolder, upstream: Ticket | None = None) -> None:
+        """Pass a `ServerRequest` on. If the server has just ended, the asker repeats the request."""
+        request = ServerRequest(asker, ask, upstream)
         if self._server is not None:
-            self._server.send((asker, ask))
+            self._server.send(request)
             return
-        self._first_asks.append((asker, ask))
+        self._first_asks.append(request)
         self._task = self._task or asyncio.get_running_loop().create_task(self._run())
 
     def close(self) -> None:
@@ -48,8 +49,8 @@ class FileService:
         finally:
             unanswered, self._first_asks = self._first_asks, []
             self._task, self._server, self.connection_count = None, None, 0
-        for asker, ask in unanswered:
-            self._send(asker, FolderAnswer(ask.number, problem=problem))
+        for request in unanswered:
+            self._send(NodeId(request.asker), FolderAnswer(request.ask.number, problem=problem))
 
     async def _relay(self, server: SideProcess) -> None:
         while True:

@@ -17,6 +17,7 @@ from meshflow.protocol.folders import (
     FolderAnswer,
     Server,
     Ticket,
+    bound_server,
     refusal,
     server_of,
     ticket_request,
@@ -79,7 +80,7 @@ class FolderTickets:
         if answer.ticket is not None:
             del self._requests[answer.number]
             self._reach(sender, answer.ticket, partial(self._pass_on, request))
-        elif any(each.id == sender for each in Server(request.folder.server).nodes(self._living())):
+        elif any(each.id == sender for each in bound_server(request.folder.place).nodes(self._living())):
             request.refusals[sender] = refusal(request.folder, answer)
             self._ask(answer.number)
 

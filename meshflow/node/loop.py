@@ -27,6 +27,7 @@ from meshflow.event_log import log_event, log_problem
 from meshflow.ids import NodeId, is_calls, workflow_of
 from meshflow.network.key_ring import KeyRing
 from meshflow.network.transport import Transport
+from meshflow.node.client_folders import ClientFolders
 from meshflow.node.file_service import FileService
 from meshflow.node.folder_claims import OWN_CHECK, ClaimTracker
 from meshflow.node.folder_tickets import FolderTickets
@@ -176,6 +177,7 @@ class NodeLoop:
         self._senders: set[NodeId] = set()
         """Those who have sent a message since the last poll."""
         self._streams = PortStreams(transport.host, loop, self._send_routed, self._is_dead)
+        self._client_folders = ClientFolders(self._send_about_folder, self._streams.forward, self._files.handle)
         self._tickets = FolderTickets(
             node.membership.alive, self._reach_server, self._send_about_folder, self._supervisor.answer
         )
@@ -319,6 +321,7 @@ class NodeLoop:
             for poll in self.pollers:
                 poll()
             self._poll_claims()
+            self._poll_client_folders()
         self._perform(self.node.flush(now))
         self._sleep(now)
         if self.on_drain is not None and self.node.is_draining:
@@ -374,7 +377,13 @@ class NodeLoop:
                 self._blobs.exchange.handle(sender, message)
                 continue
             if isinstance(message, StreamMessage):
+                self._client_folders.note_life(sender, now)
                 self._streams.handle(sender, message)
+                continue
+            if type(message) is folders.OfferFolders:
+                self._client_folders.offer(sender, message.places, now)
+                self._poll_client_folders()
+                needs_turn = True
                 continue
             if isinstance(message, AskInspection):
                 self._inspectors.handle(sender, message)
@@ -417,7 +426,7 @@ class NodeLoop:
 
     def _is_dead(self, peer: NodeId) -> bool:
         member = self.node.membership.members.get(peer)
-        return member is not None and member.status > Status.SUSPECT
+        return self._client_folders.has_left(peer) if member is None else member.status > Status.SUSPECT
 
     def _reach_server(self, node: NodeId, ticket: folders.Ticket, then: Callable[[folders.Ticket], object]) -> None:
         """`then` gets the ticket with an address that the tasks of this node can connect to."""
@@ -430,7 +439,10 @@ class NodeLoop:
 
     def _receive_about_folder(self, sender: NodeId, message: folders.AskFolder | folders.FolderAnswer) -> None:
         if isinstance(message, folders.FolderAnswer):
-            self._tickets.handle(sender, message)
+            if not self._client_folders.handle_answer(sender, message):
+                self._tickets.handle(sender, message)
+        elif message.wants_ticket and message.identity.is_of_client and not message.claim:
+            self._client_folders.ask(sender, message, self._now())
         elif self._claims and message.new_server:
             self._send_about_folder(sender, self._claims.rebind(message))
             self._poll_claims()
@@ -438,6 +450,12 @@ class NodeLoop:
             if self._claims:
                 self._claims.note_request(message)
             self._files.handle(sender, message)
+
+    def _poll_client_folders(self) -> None:
+        self._client_folders.expire(self._now())
+        places = self._client_folders.places
+        if places != self.node.membership.me.client_folders and not self._is_closing:
+            self.update_self(client_folders=places)
 
     def _poll_claims(self) -> None:
         membership = self.node.membership

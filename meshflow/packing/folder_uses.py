@@ -1,9 +1,20 @@
 """Which folder volumes the tasks of a workflow use. `session/runs/folders.py` decides which folders these are."""
 
 from collections.abc import Iterable
+from enum import Enum, auto
 from typing import NamedTuple
 
 from meshflow.models.task import BaseTask
+
+
+class ClientFiles(Enum):
+    """When a run uses the project folder of a client that has no node, and whose folder no node sees."""
+
+    NEVER = auto()
+    """The client cannot stay until the run ends."""
+    IF_NEEDED = auto()
+    """If steps declare files in it, and no host has a folder at its path."""
+    ALWAYS = auto()
 
 
 class FolderUse(NamedTuple):

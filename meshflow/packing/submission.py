@@ -33,7 +33,7 @@ from meshflow.packing import environments
 from meshflow.packing.bundles import FOLDER, pack_tasks
 from meshflow.packing.call_context import CallContext, callers_with_callees, prepare_calls
 from meshflow.packing.environments import Environments, Setting
-from meshflow.packing.folder_uses import FolderUse, folder_uses
+from meshflow.packing.folder_uses import ClientFiles, FolderUse, folder_uses
 from meshflow.packing.relative_paths import rebase_arguments, relative_path_arguments, working_in
 from meshflow.pickling import pickler, run_data
 from meshflow.protocol.graph import DagDefinition, WorkflowSpec
@@ -89,6 +89,7 @@ class Submission:
     folder_uses: Collection[FolderUse] = field(default=(), compare=False, repr=False)
     readers: Mapping[str, Sequence[BaseTask]] = field(default_factory=dict, compare=False, repr=False)
     """The steps that declare or mention a file, by its absolute path."""
+    client_files: ClientFiles = ClientFiles.IF_NEEDED
 
     def without_data(self) -> "Submission":
         """The same with all data in its pickles. Raises PickleFailed or DataStoreValueError if they are too large."""

@@ -6,7 +6,7 @@ from enum import IntEnum
 from typing import NamedTuple, Protocol
 from weakref import WeakSet
 
-from meshflow.protocol.member import HostPath, Member
+from meshflow.protocol.member import HostPath, Member, is_client_name
 from meshflow.protocol.structs import Struct
 
 OPEN_FOLDER = "open_folder"
@@ -14,6 +14,8 @@ OPEN_FOLDER = "open_folder"
 
 FIND_SERVER = "find_server"
 """The same for the `Server` of a folder."""
+
+FIRST_BUILD_WITH_CLIENT_FOLDERS = 11
 
 
 class FolderIdentity(Struct, tag=163):
@@ -36,6 +38,11 @@ class FolderIdentity(Struct, tag=163):
     token: bytes = b""
     booted_at: float = 0.0
     """The start of the kernel by its wall clock. Containers on one kernel share this, even with their own `boot`."""
+
+    @property
+    def is_of_client(self) -> bool:
+        """Whether the folder is on the computer of a client, and no node sees it."""
+        return is_client_name(self.host)
 
 
 class BoundFolder(Struct, tag=164):
@@ -74,16 +81,27 @@ class Server(NamedTuple):
 
     host: str
     claim: Claim = Claim.NONE
+    relayed: HostPath | None = None
+    """The folder, if the host is a client."""
 
     def nodes(self, members: Iterable[Member]) -> list[Member]:
         """The members that may be asked for a ticket."""
+        if self.relayed is not None:
+            return [each for each in members if self.relayed in each.client_folders]
         return [each for each in members if each.host == self.host and not each.is_keeper]
+
+
+def bound_server(place: HostPath) -> Server:
+    """The host to which a folder was bound."""
+    return Server(place.host, relayed=place if place.is_of_client else None)
 
 
 def server_of(place: HostPath, living: Collection[Member]) -> Server:
     """The host to which a folder was bound; or, while that host has no node, the one host with the best claim."""
-    bound = Server(place.host)
+    bound = bound_server(place)
     if nodes := bound.nodes(living):
+        if place.is_of_client:
+            return bound
         views = {each.folder_claims.view for each in nodes if each.folder_claims}  # Two hosts may have one name.
         return Server(place.host, max(_claim_of(each, place) for each in nodes)) if len(views) == 1 else bound
     for claim in (Claim.CHOSEN, Claim.INHERITED):
@@ -99,13 +117,19 @@ def serving_nodes(place: HostPath, living: Collection[Member]) -> list[Member]:
     return server_of(place, living).nodes(living)
 
 
+def possible_relays(members: Iterable[Member]) -> list[Member]:
+    """The nodes through which a client can serve a folder."""
+    return [each for each in members if each.build >= FIRST_BUILD_WITH_CLIENT_FOLDERS and not each.is_keeper]
+
+
 def _claim_of(member: Member, place: HostPath) -> Claim:
     claims = member.folder_claims
     if claims is None:
         return Claim.NONE
     if any(each.contains(place) for each in claims.rebound):
         return Claim.CHOSEN
-    return Claim.INHERITED if claims.is_only_host or place.host in claims.names else Claim.NONE
+    is_successor = not place.is_of_client and (claims.is_only_host or place.host in claims.names)
+    return Claim.INHERITED if is_successor else Claim.NONE
 
 
 def rebind_command(place: HostPath) -> str:
@@ -158,6 +182,13 @@ class FolderAnswer(Struct, tag=57):
     """Why the node cannot serve any folder."""
 
 
+class OfferFolders(Struct, tag=217):
+    """From a client to one node, once a second: the client answers an AskFolder for these folders."""
+
+    places: tuple[HostPath, ...]
+    """Empty: the client leaves."""
+
+
 def refusal(folder: BoundFolder, answer: FolderAnswer) -> str:
     """The error for an answer without a ticket."""
     if answer.problem:
@@ -167,6 +198,15 @@ def refusal(folder: BoundFolder, answer: FolderAnswer) -> str:
         "mounted, and that the user of the node may read it; if you have replaced the folder, type on that host: "
         + rebind_command(folder.place)
     )
+
+
+class ServerRequest(Struct):
+    """A line from a node to its file server."""
+
+    asker: str
+    ask: AskFolder
+    upstream: Ticket | None = None
+    """For the folder of a client: the ticket of the connection to which the server passes the requests on."""
 
 
 class ServerReport(Struct):

@@ -52,11 +52,21 @@ class PoolOffer(Struct, tag=86):
     is_paused: bool = False
 
 
+def is_client_name(host: str) -> bool:
+    """A client that serves a folder has the name `account@host`, which no host can have."""
+    return "@" in host
+
+
 class HostPath(NamedTuple):
     """A folder of a host. Nodes report it as its `str()`."""
 
     host: str
     path: str
+
+    @property
+    def is_of_client(self) -> bool:
+        """Whether a client serves the folder (`docs/internals/client.md`)."""
+        return is_client_name(self.host)
 
     @classmethod
     def parse(cls, text: str) -> "HostPath":
@@ -157,6 +167,8 @@ class Member(Struct, tag=46):
     """The states of runs, including `waiting`, for which the node has recipients (`core/notice_relay.py`)."""
     python: str = ""
     """The minor version of its Python: `3.11`. Empty: unknown."""
+    client_folders: tuple[HostPath, ...] = ()
+    """The folders that clients serve through this node (`node/client_folders.py`)."""
 
     @property
     def addresses(self) -> tuple[str, ...]:

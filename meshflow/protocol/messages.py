@@ -26,7 +26,7 @@ from meshflow.protocol.client_messages import (
     Watch,
     Watched,
 )
-from meshflow.protocol.folders import AskFolder, FolderAnswer
+from meshflow.protocol.folders import AskFolder, FolderAnswer, OfferFolders
 from meshflow.protocol.inspection_messages import AskInspection, Inspected
 from meshflow.protocol.job_encoding import read_jobs
 from meshflow.protocol.jobs import Job
@@ -430,6 +430,7 @@ Message = (
     | Inspected
     | AskFolder
     | FolderAnswer
+    | OfferFolders
     | BlobsDone
     | BlobsNeeded
     | BlobsWanted

@@ -45,6 +45,11 @@ class Project(Struct, tag=245):
         return os.fsdecode(self.folders[0].path)
 
     @property
+    def is_on_client(self) -> bool:
+        """Whether no task can move to the project, because it is on the computer of a client."""
+        return self.folders[0].is_of_client
+
+    @property
     def bound_folders(self) -> tuple[BoundFolder, ...]:
         """The folders, which the submitter's host serves."""
         return tuple([BoundFolder(each, each.host) for each in self.folders])

@@ -1,6 +1,6 @@
 """The side process that looks at folders and serves them for its node (`node/file_service.py`).
 
-It reads lines with an asker and an `AskFolder`, and writes a `ServerReport` for each. Each look or connection has a
+It reads lines with a `ServerRequest`, and writes a `ServerReport` for each. Each look or connection has a
 thread, so a disk that hangs holds up only its own users.
 """
 
@@ -13,15 +13,18 @@ from collections import Counter
 from collections.abc import Callable
 from functools import partial
 
-from meshflow.protocol.folders import AskFolder, FolderAnswer, FolderIdentity, ServerReport, Ticket
+from meshflow.protocol.folders import AskFolder, FolderAnswer, FolderIdentity, ServerReport, ServerRequest, Ticket
 from meshflow.protocol.structs import from_line, replace, to_line
 from meshflow.system.folder_identity import MARKER, find_replacement, identify, sees
 from meshflow.values.channel import Channel
 from meshflow.values.ticket_port import TicketPort
+from meshflow.volumes.folder_relay import FolderRelay
 from meshflow.volumes.folder_session import FolderSession
 
 _MAX_LOOKS = 64
 """The most threads that look at one path. Further requests are dropped, and their senders repeat them."""
+
+_Serve = Callable[[Channel], None]
 
 
 class FileServer:
@@ -32,34 +35,48 @@ class FileServer:
         self._looks = Counter[bytes]()
         self._connection_count = 0
 
-    def handle(self, asker: str, ask: AskFolder) -> None:
+    def handle(self, request: ServerRequest) -> None:
         """Begin to answer a request."""
-        if self._looks[ask.identity.path] < _MAX_LOOKS:
+        ask, upstream = request.ask, request.upstream
+        if upstream is not None:
+            self._answer(request, FolderAnswer(ask.number, is_same=True), partial(_relay, upstream))
+        elif self._looks[ask.identity.path] < _MAX_LOOKS:
             self._looks[ask.identity.path] += 1
-            _in_thread(lambda: self._loop.call_soon_threadsafe(self._answer, asker, ask, *_look(ask)))
+            _in_thread(lambda: self._loop.call_soon_threadsafe(self._has_looked, request, *_look(ask)))
 
-    def _answer(self, asker: str, ask: AskFolder, answer: FolderAnswer, served: FolderIdentity | None) -> None:
-        self._looks -= Counter([ask.identity.path])
-        if ask.wants_ticket and served is not None:
+    def _has_looked(self, request: ServerRequest, answer: FolderAnswer, served: FolderIdentity | None) -> None:
+        self._looks -= Counter([request.ask.identity.path])
+        self._answer(request, answer, None if served is None else partial(_serve, served))
+
+    def _answer(self, request: ServerRequest, answer: FolderAnswer, serve: _Serve | None) -> None:
+        if request.ask.wants_ticket and serve is not None:
             try:
-                answer = replace(answer, ticket=Ticket("", *self._port.admit(partial(self._connected, served))))
+                answer = replace(answer, ticket=Ticket("", *self._port.admit(partial(self._connected, serve))))
             except OSError as problem:
                 answer = replace(answer, problem=f"it cannot open a port: {problem}")
-        print(to_line(ServerReport(self._connection_count, asker, answer)), flush=True)
+        print(to_line(ServerReport(self._connection_count, request.asker, answer)), flush=True)
 
-    def _connected(self, identity: FolderIdentity, peer: socket.socket, key: bytes) -> None:
-        def serve() -> None:
+    def _connected(self, serve: _Serve, peer: socket.socket, key: bytes) -> None:
+        def run() -> None:
             try:
-                FolderSession(Channel(peer, key, is_server=True), identity).serve()
+                serve(Channel(peer, key, is_server=True))
             finally:
                 self._loop.call_soon_threadsafe(self._count_connections, -1)
 
         self._count_connections(1)
-        _in_thread(serve)
+        _in_thread(run)
 
     def _count_connections(self, change: int) -> None:
         self._connection_count += change
         print(to_line(ServerReport(self._connection_count)), flush=True)
+
+
+def _serve(identity: FolderIdentity, channel: Channel) -> None:
+    FolderSession(channel, identity).serve()
+
+
+def _relay(upstream: Ticket, channel: Channel) -> None:
+    FolderRelay(channel, upstream).serve()
 
 
 def _look(ask: AskFolder) -> tuple[FolderAnswer, FolderIdentity | None]:
@@ -79,5 +96,5 @@ def main() -> None:
     server = FileServer(from_line(sys.stdin.readline(), str), loop)
     _in_thread(loop.run_forever)
     for line in sys.stdin:
-        loop.call_soon_threadsafe(server.handle, *from_line(line, tuple[str, AskFolder]))
+        loop.call_soon_threadsafe(server.handle, from_line(line, ServerRequest))
     os._exit(0)  # Threads may hang.

@@ -19,6 +19,9 @@ from meshflow.protocol.folders import Claim, FolderIdentity
 from meshflow.protocol.structs import replace
 from meshflow.system import control_groups, file_systems
 from meshflow.system.git_ignore import hide_from_git
+from meshflow.system.node_paths import local_name, source_name
+from meshflow.system.platforms import IS_LINUX, IS_WINDOWS, O_NOFOLLOW, O_PLAIN
+from meshflow.system.users import process_user
 
 MARKER = ".meshflow/identity"
 
@@ -43,11 +46,11 @@ def identify(folder: str, marker: str = "") -> FolderIdentity | None:
     except (OSError, ValueError):
         return None
     identity = FolderIdentity(
-        path=os.fsencode(folder),
+        path=os.fsencode(source_name(folder)),
         host=socket.gethostname(),
         boot=_boot(),
         mount_namespace=_mount_namespace(),
-        device=found.st_dev,
+        device=found.st_dev & _INODE_MASK,
         inode=found.st_ino & _INODE_MASK,
         changed_ns=found.st_ctime_ns,
         is_local=file_systems.is_local(f"{folder}/"),
@@ -69,6 +72,8 @@ def sees(identity: FolderIdentity, *, is_new: bool = False) -> bool:
     no copy has it."""
     if is_new:
         return _has_token(identity)
+    if identity.is_of_client:
+        return False
     try:
         found = os.stat(identity.path + b"/")
     except (OSError, ValueError):
@@ -89,6 +94,28 @@ def sees(identity: FolderIdentity, *, is_new: bool = False) -> bool:
     return is_same_inode and (
         is_same_host or found.st_ino > _MAX_ROOT_INODE or found.st_ctime_ns == identity.changed_ns
     )
+
+
+def is_own_folder(identity: FolderIdentity) -> bool:
+    """For a client: whether this computer has the folder of a client. Its name may have changed with its network."""
+    if not identity.is_of_client:
+        return False
+    if is_marked(identity):
+        return True
+    with suppress(OSError, ValueError):
+        inode = os.stat(f"{own_path(identity)}/").st_ino & _INODE_MASK
+        return (inode, process_user()) == (identity.inode, identity.host)
+    return False
+
+
+def is_marked(identity: FolderIdentity) -> bool:
+    """Whether this computer has the token of a folder. Only a folder that a run was bound to can have it."""
+    return identity.marker == MARKER and len(identity.token) == _TOKEN_BYTES and _has_token(identity)
+
+
+def own_path(identity: FolderIdentity) -> str:
+    """The path of a folder, as this computer spells it."""
+    return local_name(os.fsdecode(identity.path))
 
 
 def find_replacement(identity: FolderIdentity, claim: Claim) -> FolderIdentity | None:
@@ -126,13 +153,13 @@ def _append(path: str, token: bytes, folder_mode: int) -> int:
     with suppress(OSError):
         os.mkdir(os.path.dirname(path))
         os.chmod(os.path.dirname(path), folder_mode | stat.S_IRWXU)
-    file = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK, 0o666)
+    file = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | O_NOFOLLOW | O_PLAIN, 0o666)
     try:
         offset = -os.write(file, token) + os.lseek(file, 0, os.SEEK_CUR)
         if not offset:
             with suppress(OSError):  # Not every file system has permissions.
-                os.fchmod(file, folder_mode & 0o666)
-        os.fdatasync(file)  # After a power cut, the host itself needs the token.
+                os.chmod(path if IS_WINDOWS else file, folder_mode & 0o666)
+        (os.fdatasync if IS_LINUX else os.fsync)(file)  # After a power cut, the host itself needs the token.
         return offset
     finally:
         os.close(file)
@@ -140,9 +167,10 @@ def _append(path: str, token: bytes, folder_mode: int) -> int:
 
 def _has_token(identity: FolderIdentity) -> bool:
     with suppress(OSError, ValueError, OverflowError):
-        file = os.open(identity.path + b"/" + os.fsencode(identity.marker), os.O_RDONLY | os.O_NONBLOCK)
+        file = os.open(f"{own_path(identity)}/{identity.marker}", os.O_RDONLY | O_PLAIN)
         try:
-            return os.pread(file, _TOKEN_BYTES, identity.offset) == identity.token
+            os.lseek(file, identity.offset, os.SEEK_SET)
+            return os.read(file, _TOKEN_BYTES) == identity.token
         finally:
             os.close(file)
     return False

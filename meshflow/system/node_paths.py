@@ -45,9 +45,19 @@ def text_for_nodes(path: str | os.PathLike[str]) -> str:
     text = os.fspath(path)
     if not IS_WINDOWS:
         return text
-    if PureWindowsPath(text).drive and not text.partition(":")[2].startswith("//"):
+    if _has_drive(text):
         raise UsageError(f"{text} is a path of this computer, which the nodes do not see; use one such as /data/a.txt")
     return text if isinstance(path, str) else with_slashes(text)
+
+
+def folder_name(url: str | os.PathLike[str]) -> str:
+    """The URL of a volume for the nodes. A folder with a drive is one that this computer must serve."""
+    text = os.fspath(url)
+    return source_name(text) if _has_drive(text) else text_for_nodes(url)
+
+
+def _has_drive(text: str) -> bool:
+    return IS_WINDOWS and bool(PureWindowsPath(text).drive) and not text.partition(":")[2].startswith("//")
 
 
 def reduce_path(path: Path) -> tuple[type, tuple[str]]:
@@ -58,3 +68,8 @@ def reduce_path(path: Path) -> tuple[type, tuple[str]]:
 def source_name(path: str) -> str:
     """The name that a file or folder of the user's code has on the nodes: `/C:/work/fit.py` for `C:\\work\\fit.py`."""
     return f"/{with_slashes(path)}" if IS_WINDOWS and PureWindowsPath(path).drive else path
+
+
+def local_name(name: str) -> str:
+    """The inverse of `source_name`, with slashes."""
+    return name[1:] if IS_WINDOWS and PureWindowsPath(name[1:]).drive else name

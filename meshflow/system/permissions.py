@@ -4,6 +4,8 @@ import os
 import stat
 from contextlib import suppress
 
+from meshflow.system.platforms import IS_LINUX
+
 _ACCESS_ACL, _DEFAULT_ACL = "system.posix_acl_access", "system.posix_acl_default"
 
 
@@ -22,7 +24,7 @@ def with_own_umask(mode: int, other_umask: int) -> int:
 def acl_of(path: str) -> bytes:
     """The ACL of a file; empty: it has none."""
     with suppress(OSError):
-        return os.getxattr(path, _ACCESS_ACL)
+        return os.getxattr(path, _ACCESS_ACL) if IS_LINUX else b""
     return b""
 
 
@@ -30,6 +32,8 @@ def inherit(path: str, folder: str, replaced_acl: bytes = b"") -> None:
     """Prepare a new file for its move into `folder`. A group or a mode that its program has set stays. File systems
     without groups or ACLs, and groups of which this user is no member, are no error. `replaced_acl` is that of the file
     which the new one replaces."""
+    if not IS_LINUX:
+        return
     with suppress(OSError):
         group = _group_in(folder)
         if group != os.stat(path).st_gid == _group_in(os.path.dirname(path)):

@@ -3,14 +3,31 @@
 Modules that such a client imports take the modules of Unix from here, so that they load on Windows too.
 """
 
+import os
 import sys
 from typing import NoReturn
 
 from meshflow.errors import UsageError
 
-__all__ = ["IS_LINUX", "IS_WINDOWS", "NeedsLinux", "fcntl", "grp", "posix", "posixsubprocess", "pwd", "require_linux"]
+__all__ = [
+    "IS_LINUX",
+    "IS_WINDOWS",
+    "O_NOFOLLOW",
+    "O_PLAIN",
+    "NeedsLinux",
+    "fcntl",
+    "grp",
+    "posix",
+    "posixsubprocess",
+    "pwd",
+    "require_linux",
+]
 
 IS_LINUX, IS_WINDOWS = sys.platform == "linux", sys.platform == "win32"
+
+O_NOFOLLOW: int = getattr(os, "O_NOFOLLOW", 0)
+O_PLAIN: int = getattr(os, "O_NONBLOCK", 0) | getattr(os, "O_BINARY", 0)
+"""With these flags, opening a pipe does not block, and Windows changes no line ends."""
 
 
 class NeedsLinux(UsageError):

@@ -26,7 +26,7 @@ def set_default_volume(steps: Sequence["Step"], arguments: Mapping[str, object],
     lacking = [step for step in steps if step.has_files and step._lacks_volume]
     if not lacking:
         return
-    folder = project_folder(function)
+    folder = project_volume(function).url
     writers = [step for step in steps if step.volume is not None and step.volume.url != folder]
     elsewhere = [Pattern(text) for text in {name.text for step in writers for name in step._outputs}]
     is_in_use = any(step.volume and (step.volume.name, step.volume.url) == ("project", folder) for step in steps)

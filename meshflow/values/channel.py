@@ -65,6 +65,11 @@ class Channel:
         while piece := file.read(_PIECE_BYTES):
             self._send_frame(piece)
 
+    def send_piece(self, piece: bytes) -> None:
+        """Send a part of a file."""
+        if piece:
+            self._send_frame(piece)
+
     def end_pieces(self) -> None:
         """End a file."""
         self._send_frame(b"")
@@ -72,6 +77,11 @@ class Channel:
     def pieces(self) -> Iterator[bytes]:
         """The content of the next file."""
         return iter(self._receive_frame, b"")
+
+    def interrupt(self) -> None:
+        """Break the connection, which wakes the threads that use it."""
+        with suppress(OSError):
+            self._peer.shutdown(socket.SHUT_RDWR)
 
     def close(self) -> None:
         """Close the connection."""

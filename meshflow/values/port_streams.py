@@ -23,7 +23,7 @@ from meshflow.protocol.structs import Struct, field
 from meshflow.values.ticket_port import TicketPort
 from meshflow.values.transfer import CLOSED_S, CONNECT_S
 
-_LOOPBACK = "127.0.0.1"
+LOOPBACK = "127.0.0.1"
 _READ_BYTES = 256 * 1024
 
 _HEARTBEAT_S = 5.0
@@ -44,7 +44,7 @@ class _Connection(Struct, frozen=False, eq=False):
 
 
 class PortStreams:
-    """Those of a node or a client. `host` is the address of its own file server; empty: it has none. `is_dead` says
+    """Those of a node or a client. `host` is the address of its own file server. `is_dead` says
     whether a peer is known to be gone."""
 
     def __init__(
@@ -58,7 +58,7 @@ class PortStreams:
         self._loop = loop
         self._send = send
         self._is_dead = is_dead
-        self._entry = TicketPort(_LOOPBACK, loop)
+        self._entry = TicketPort(LOOPBACK, loop)
         self._connections: dict[bytes, _Connection] = {}
         self._allowed_until: dict[int, float] = {}
         self._closed_until: dict[NodeId, float] = {}
@@ -105,7 +105,7 @@ class PortStreams:
             OSError: no port can be opened.
         """
         port, secret, _ = self._entry.admit(partial(self._on_connect, peer, ticket))
-        return Ticket(_LOOPBACK, port, secret, ticket.key)
+        return Ticket(LOOPBACK, port, secret, ticket.key)
 
     def _on_connect(self, peer: NodeId, ticket: Ticket, local: socket.socket, _: bytes) -> None:
         connection = self._add(os.urandom(STREAM_ID_BYTES), ticket.port, peer, local)

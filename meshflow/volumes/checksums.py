@@ -16,7 +16,7 @@ from datetime import datetime
 from typing import Any, NamedTuple
 
 from meshflow.system import file_times
-from meshflow.system.platforms import fcntl
+from meshflow.system.platforms import IS_WINDOWS, fcntl
 
 LARGE_BYTES = 1 << 20
 """Reading a smaller file costs little more than reading a note."""
@@ -98,6 +98,9 @@ def parse_note(note: bytes, size: int, stamp: str) -> FileState | None:
 @contextmanager
 def reading_alone(path: str, size: int) -> Iterator[None]:
     """Wait while another process reads this file for its checksum. `path` is that of a lock on a folder volume."""
+    if IS_WINDOWS:  # It has no such locks.
+        yield
+        return
     try:
         lock = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK, 0o666)
     except OSError:  # The volume may be for reading only.

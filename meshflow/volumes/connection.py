@@ -1,6 +1,7 @@
 """An open volume: its paths, listings and notes, and the errors of its filesystem in our words."""
 
 import os
+import socket
 from collections.abc import Sequence
 from contextlib import suppress
 from enum import Enum, auto
@@ -16,8 +17,9 @@ from meshflow.errors import MeshflowError
 from meshflow.pickling import pickler
 from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.system.git_ignore import hide_from_git
+from meshflow.system.node_paths import local_name
 from meshflow.system.platforms import IS_LINUX, IS_WINDOWS, NeedsLinux
-from meshflow.volumes import diversion, listing
+from meshflow.volumes import diversion, listing, run_folders
 from meshflow.volumes.errors import FileChanged, MissingFile, VolumeFailed
 from meshflow.volumes.filesystems import close_filesystem, is_link, open_filesystem
 from meshflow.volumes.keys import RESERVED, is_outside, spelling_hint, without_caches
@@ -62,13 +64,8 @@ class Connection:
         """Raises:
         VolumeFailed: a required package is missing, the volume cannot be reached, or its folder does not exist.
         """
-        if not IS_LINUX and (folder := folder_of(volume)) is not None:
-            raise VolumeFailed(
-                f"volume {volume.name!r} is the folder {folder} of the nodes; copy its files with scp, or fetch the "
-                "outputs of a run: meshflow files RUN --to FOLDER"
-            )
-        if IS_WINDOWS:
-            raise NeedsLinux(f"opening volume {volume.name!r}")
+        if not IS_LINUX:
+            self._check_system(volume)
         self._volume = volume
         takes_no_notes = volume == HOST or diversion.volume is not None
         self._access = Access.READ if access is Access.FULL and takes_no_notes else access
@@ -93,7 +90,7 @@ class Connection:
         self._check_folder()
         self._device, self._is_beside_tmpdir = _disk_of(self._top, gettempdir()) if self._is_local else (-1, False)
         self.is_remote = (
-            not (self._is_beside_tmpdir or is_own_disk(self._top))
+            not (self._is_beside_tmpdir or not IS_LINUX or is_own_disk(self._top))
             if self._is_local
             else "memory" not in self._fs.protocol
         )
@@ -101,6 +98,18 @@ class Connection:
         if access is Access.STAMPS and not self._is_local:
             raise FileChanged(f"the files of volume {volume.name!r} are too far away")
         self._description = describe(volume)
+
+    def _check_system(self, volume: Volume) -> None:
+        """On macOS and Windows, a folder is one of the nodes, unless this computer serves it or has served it."""
+        folder = folder_of(volume)
+        if folder is None and IS_WINDOWS:
+            raise NeedsLinux(f"opening volume {volume.name!r}")
+        if folder is None or os.path.exists(f"{local_name(folder)}/{RESERVED}") or run_folders.is_own(folder):
+            return
+        raise VolumeFailed(
+            f"volume {volume.name!r} is the folder {folder} of the nodes; copy its files with scp, or fetch the "
+            "outputs of a run: meshflow files RUN --to FOLDER"
+        )
 
     @property
     def volume(self) -> Volume:
@@ -252,7 +261,7 @@ class Connection:
         if not exists:
             raise VolumeFailed(
                 f"volume {self._volume.name!r} has the folder {self._top!r}, which is not there, as seen from "
-                f"{os.uname().nodename}; see that it is spelt so and its disk is mounted, or make it if it is new; "
+                f"{socket.gethostname()}; see that it is spelt so and its disk is mounted, or make it if it is new; "
                 "if only the nodes have it, do this on one of their hosts"
             )
 
@@ -320,7 +329,7 @@ class Connection:
     def _missing(self, key: str) -> MissingFile:
         hint = spelling_hint(key)
         if is_outside(key):
-            return MissingFile(f"there is no file {self._path(key)!r} on {os.uname().nodename}{hint}")
+            return MissingFile(f"there is no file {self._path(key)!r} on {socket.gethostname()}{hint}")
         return MissingFile(f"there is no file {key!r} on volume {self._volume.name!r} ({self._volume.url}){hint}")
 
     def _translate_errors(self, action: str) -> "_ErrorTranslator":

@@ -100,6 +100,21 @@ def writing(sha256: str, size: int) -> Iterator[Callable[[bytes], object]]:
         yield add_piece
 
 
+def relayed_file(sha256: str, size: int) -> Path | None:
+    """The place at which a relay keeps this content, or its beginning; None: there is no room. It is not the place that
+    steps use, because they fill that one while the relay sends."""
+    with suppress(OSError):
+        folder = _folder()
+        path = folder / f"relayed-{sha256}"
+        if path.exists():
+            os.utime(path)
+            return path
+        if size <= _budget_bytes(folder):
+            _growth.note(folder, size, 1, is_coming=True)
+            return path
+    return None
+
+
 def add(files: Iterable[tuple[Path, str]]) -> None:
     """Keep files that their step no longer needs, with their checksums."""
     with suppress(OSError):

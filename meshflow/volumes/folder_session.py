@@ -7,6 +7,7 @@ Invariants:
 """
 
 import os
+import socket
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -31,7 +32,7 @@ from meshflow.volumes.storage import Draft, Storage, VolumeFailed
 from meshflow.volumes.volume import Volume
 
 
-class _GuardedStorage(Storage):
+class GuardedStorage(Storage):
     """The folder, as the other end of a channel may use it."""
 
     declared: Sequence[str] = ()
@@ -54,13 +55,14 @@ class _GuardedStorage(Storage):
 class FolderSession:
     """Serves the folder with this identity over a channel."""
 
-    _storage: _GuardedStorage
+    _backend = GuardedStorage
+    _storage: GuardedStorage
     """That of the current request."""
 
     def __init__(self, channel: Channel, identity: FolderIdentity) -> None:
         self._channel, self._identity = channel, identity
         self._folder = os.fsdecode(identity.path)
-        self._storages: dict[tuple[str, str], _GuardedStorage] = {}
+        self._storages: dict[tuple[str, str], GuardedStorage] = {}
         self._drafts: set[str] = set()
         self._reads: dict[str, Callable[..., object]] = {
             "names_in": lambda folder: self._storage.names_in(folder),
@@ -98,9 +100,12 @@ class FolderSession:
                     self._channel.send(self._answer(self._channel.receive()))
         finally:
             self._channel.close()
-            for path in self._drafts:
-                with suppress(OSError):
-                    os.unlink(path)
+            self._end_drafts()
+
+    def _end_drafts(self) -> None:
+        for path in self._drafts:
+            with suppress(OSError):
+                os.unlink(path)
 
     def _answer(self, request: dict[str, Any]) -> tuple[str, object]:
         method = request["method"]
@@ -112,7 +117,7 @@ class FolderSession:
                 return RESULT, (self._reads.get(method) or self._writes[method])(*request["arguments"])
         except MeshflowError as error:
             index = ERRORS.index(type(error) if type(error) in ERRORS else VolumeFailed)
-            place = f" (on {os.uname().nodename}, which serves the volume)" if ERRORS[index] is VolumeFailed else ""
+            place = f" (on {socket.gethostname()}, which serves the volume)" if ERRORS[index] is VolumeFailed else ""
             if remark := permission_remark(error, classify_error(error)):  # The task gets only the text.
                 place += f" ({remark})"
             return ERROR, (index, f"{error}{place}")
@@ -121,11 +126,14 @@ class FolderSession:
             if method == "send_file":
                 self._channel.end_pieces()
 
-    def _open(self, volume: str, access: str) -> _GuardedStorage:
-        if not sees(self._identity):
+    def _has_folder(self) -> bool:
+        return sees(self._identity)
+
+    def _open(self, volume: str, access: str) -> GuardedStorage:
+        if not self._has_folder():
             raise VolumeFailed(f"the folder {self._folder!r} has gone; see that its disk is mounted")
         if (volume, access) not in self._storages:
-            storage = self._storages[volume, access] = _GuardedStorage(Volume(volume, self._folder), Access[access])
+            storage = self._storages[volume, access] = self._backend(Volume(volume, self._folder), Access[access])
             storage.channel = self._channel
         return self._storages[volume, access]
 
@@ -139,18 +147,20 @@ class FolderSession:
         self._storage._path(f"{path}/".removeprefix(f"{self._folder}/"))  # It refuses other paths.
         return current_state(Dependency(Kind(kind), path, *rest), CodeVersion())
 
-    def _send_file(self, key: str) -> None:
+    def _send_file(self, key: str, start: int = 0) -> None:
         # The receiver notices a missing file by the checksum, and looks for the file again.
         with suppress(FileNotFoundError), self._storage._fs.open(self._storage._path(key), "rb") as file:
+            file.seek(start)
             self._channel.send_pieces(file)
 
     def _receive_draft(self, fields: Sequence[Any], changed_ns: int, umask: int) -> str:
-        ref, path = self._ref(*fields), self._storage._draft_path()
+        ref = self._ref(*fields)
+        path = self._draft_path(ref)
         self._drafts.add(path)
         with self._storage._translate_errors(f"written to for {ref.key!r}"):
             self._storage._make_folder(path)
             try:
-                with open(path, "xb") as file:
+                with open(path, "ab") as file:
                     file.writelines(self._incoming)
             except OSError:
                 with suppress(OSError):  # The disk is probably full.
@@ -163,6 +173,9 @@ class FolderSession:
         with suppress(PermissionError):
             os.utime(path, ns=(time.time_ns(), changed_ns))
         return path
+
+    def _draft_path(self, ref: FileRef) -> str:
+        return self._storage._draft_path()
 
     def _publish_all(self, given: Sequence[tuple[Sequence[Any], str]]) -> list[FileState] | None:
         """None: the drafts were lost with an earlier connection."""

@@ -5,6 +5,7 @@ Importing fsspec costs a task process more than a hundred short steps do.
 
 import errno
 import os
+import posixpath
 import shutil
 import stat
 from contextlib import suppress
@@ -13,7 +14,7 @@ from typing import Any, BinaryIO
 
 from meshflow.dependencies.states import status
 from meshflow.system.file_systems import is_native
-from meshflow.system.platforms import fcntl
+from meshflow.system.platforms import IS_LINUX, IS_WINDOWS, O_PLAIN, fcntl
 
 _CLONE = 0x40049409
 """FICLONE of Linux: the copy shares the blocks of its original until one of them is written."""
@@ -48,7 +49,7 @@ class LocalFolder:
     def ls(self, path: str, *, detail: bool = True) -> list[dict[str, Any]]:
         """The paths and types of the entries of a directory; none if it does not exist."""
         with suppress(FileNotFoundError, NotADirectoryError), os.scandir(path) as entries:
-            return [{"name": each.path, "type": _type_of(each)} for each in entries]
+            return [{"name": posixpath.join(path, each.name), "type": _type_of(each)} for each in entries]
         return []
 
     def exists(self, path: str) -> bool:
@@ -74,7 +75,7 @@ class LocalFolder:
 
     def read(self, path: str, max_bytes: int) -> bytes:
         """The beginning of a file."""
-        file = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
+        file = os.open(path, os.O_RDONLY | O_PLAIN)
         try:
             return os.read(file, min(max_bytes, os.fstat(file).st_size))
         finally:
@@ -82,7 +83,7 @@ class LocalFolder:
 
     def pipe_file(self, path: str, data: bytes) -> None:
         """Create a file with this content."""
-        file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o666)
+        file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | O_PLAIN, 0o666)
         try:
             while data:
                 data = data[os.write(file, data) :]
@@ -92,6 +93,9 @@ class LocalFolder:
     def cp_file(self, source: str, target: str) -> bool:
         """Copy the content of a file. Returns whether the disk could share the blocks instead."""
         with self.open(source, "rb") as original, open(target, "wb", buffering=0) as copy:
+            if not IS_LINUX:
+                _copy_content(original, copy)
+                return False
             with suppress(OSError):
                 fcntl.ioctl(copy, _CLONE, original.fileno())
                 return True
@@ -101,8 +105,7 @@ class LocalFolder:
             except OSError as exc:
                 if exc.errno not in (errno.EINVAL, errno.ENOSYS, errno.ENOTSOCK):
                     raise
-                with open(copy.fileno(), "wb", closefd=False) as buffered:
-                    shutil.copyfileobj(original, buffered)
+                _copy_content(original, copy)
         return False
 
     get_file = put_file = cp_file
@@ -119,8 +122,13 @@ class LocalFolder:
         """Do nothing: there is no cache."""
 
 
+def _copy_content(original: BinaryIO, copy: BinaryIO) -> None:
+    with open(copy.fileno(), "wb", closefd=False) as buffered:
+        shutil.copyfileobj(original, buffered)
+
+
 def _properties(path: str, found: os.stat_result) -> dict[str, Any]:
-    """The status of a file in the form of fsspec, with exact times."""
+    """The status of a file in the form of fsspec, with exact times. The ctime of Windows is that of the creation."""
     return {
         "name": path,
         "size": found.st_size,
@@ -129,13 +137,13 @@ def _properties(path: str, found: os.stat_result) -> dict[str, Any]:
         "ino": found.st_ino,
         "mtime": found.st_mtime,
         "mtime_ns": found.st_mtime_ns,
-        "ctime_ns": found.st_ctime_ns,
+        "ctime_ns": max(found.st_ctime_ns, found.st_mtime_ns) if IS_WINDOWS else found.st_ctime_ns,
     }
 
 
 def _open_regular(path: str) -> int:
     """A descriptor of a file. Anything else is refused: a pipe would block, and a device may never end."""
-    file = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
+    file = os.open(path, os.O_RDONLY | O_PLAIN)
     mode = os.fstat(file).st_mode
     if not stat.S_ISREG(mode):
         os.close(file)

@@ -54,6 +54,11 @@ class RunFolders:
         return self._links[path]
 
     def _new_link(self, folder: BoundFolder) -> "ServerLink | None":
+        if folder.identity.is_of_client and not self._access.find_server:
+            from meshflow.system.folder_identity import is_own_folder
+
+            if is_own_folder(folder.identity):
+                return None
         if IS_LINUX:
             from meshflow.system.folder_identity import find_replacement, sees
 
@@ -182,6 +187,11 @@ def check_running_task() -> None:
 def link_to(path: str | None) -> "ServerLink | None":
     """As `RunFolders.link`, for the active folders."""
     return None if active is None else active.link(path)
+
+
+def is_own(path: str) -> bool:
+    """Whether the active folders bind this path to a folder that this process sees."""
+    return active is not None and any(each.path == path for each in active.folders) and active.link(path) is None
 
 
 @contextmanager

@@ -159,16 +159,16 @@ class ServedStorage(Storage):
         if self._uses_cache:
             with file_cache.downloading_alone(sha256):
                 if not file_cache.has(sha256, size):
-                    return self._download(key, size, target, cached_as=sha256) == sha256
+                    return self._download(key, size, sha256, target, is_cached=True)
             if file_cache.copy(sha256, Path(target)):
                 return True
-        return self._download(key, size, target) == sha256
+        return self._download(key, size, sha256, target)
 
-    def _download(self, key: str, size: int, target: StrPath, cached_as: str = "") -> str:
-        """Returns the checksum of what has arrived."""
-        download = _Download(target, size, cached_as)
-        self._call("send_file", key, transfer=download.receive)
-        return download.sha256
+    def _download(self, key: str, size: int, sha256: str, target: StrPath, *, is_cached: bool = False) -> bool:
+        """Returns whether this content has arrived."""
+        download = _Download(target, size, sha256 if is_cached else "")
+        self._link.call(self._request("send_file", key) | {"size": size, "sha256": sha256}, download.receive)
+        return download.sha256 == sha256
 
     def fetch_versions(self, wanted: Sequence[tuple[FileRef, StrPath]]) -> list[MeshflowError | None]:
         """As `fetch_version` for each file and its target, in shared round trips and without the cache. Returns the

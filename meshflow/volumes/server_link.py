@@ -8,6 +8,7 @@ Invariants:
    into the buffers of the connection, or both ends would wait forever.
 """
 
+import math
 import os
 import threading
 import time
@@ -32,6 +33,9 @@ ERRORS = (MissingFile, FileChanged, VolumeFailed)
 """An error is sent as its index here, and its message."""
 
 _TRIES = 3
+
+_LASTING_S = 5.0
+"""A connection that breaks after this time has worked. A laptop may sleep many times during one transfer."""
 
 _WINDOW_BYTES = 32 * 1024
 """The size of the requests that are sent together (invariant 3)."""
@@ -135,8 +139,10 @@ class ServerLink:
         with self._lock, observer.paused():
             failure_count = 0
             while remaining := calls[len(answers) :]:
+                tried_at = math.inf
                 try:
                     channel = self._connect(self._ticket)
+                    tried_at = time.monotonic()
                     for request, _ in remaining:
                         channel.send(request)
                     for _, transfer in remaining:
@@ -146,7 +152,7 @@ class ServerLink:
                     self.close()  # The rest of a file may be on its way.
                     if not isinstance(problem, ChannelBroken):
                         raise
-                    failure_count += 1
+                    failure_count = 1 if time.monotonic() - tried_at > _LASTING_S else failure_count + 1
                     if failure_count == _TRIES:
                         raise self._unreachable(str(problem)) from None
 

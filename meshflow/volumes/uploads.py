@@ -23,6 +23,7 @@ from meshflow.dependencies.states import status
 from meshflow.errors import WorkflowError
 from meshflow.protocol.dependencies import Kind
 from meshflow.system import linux, permissions
+from meshflow.system.platforms import IS_LINUX, IS_WINDOWS
 from meshflow.volumes.checksums import FileState, stamp_of
 from meshflow.volumes.connection import MODE, StrPath
 from meshflow.volumes.errors import VolumeFailed
@@ -289,9 +290,9 @@ def _copy_mode_and_time(source: str, target: str) -> None:
 def _sync(paths: Sequence[str]) -> None:
     """Write these files of one disk to it, so that after a power cut no name exists without its content."""
     for path in paths:
-        file = os.open(path, os.O_RDONLY)
+        file = os.open(path, os.O_RDWR if IS_WINDOWS else os.O_RDONLY)
         try:
-            if len(paths) > _MAX_SINGLE_SYNCS and linux.syncfs(file):
+            if len(paths) > _MAX_SINGLE_SYNCS and IS_LINUX and linux.syncfs(file):
                 return
             os.fsync(file)
         finally:

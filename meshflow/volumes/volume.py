@@ -9,7 +9,7 @@ from typing import Any, Self
 from meshflow.errors import UsageError, WorkflowError
 from meshflow.moved import former_names
 from meshflow.protocol.older_fields import reads_older_fields
-from meshflow.system.node_paths import text_for_nodes
+from meshflow.system.node_paths import folder_name
 
 ALIASES = {"id": "name"}
 """Keys in documents of flowserv, and the names here."""
@@ -49,7 +49,7 @@ class Volume:
         if not isinstance(self.name, str) or not self.name:
             raise BadVolume(f"the name of a volume must be a text that is not empty, not {self.name!r:.80}")
         if isinstance(self.url, str | os.PathLike):
-            object.__setattr__(self, "url", text_for_nodes(self.url))
+            object.__setattr__(self, "url", folder_name(self.url))
         if not isinstance(self.url, str) or not (self.url.startswith("/") or "://" in self.url):
             raise BadVolume(
                 f"the url of volume {self.name!r} must be like 's3://bucket/prefix', or the absolute path of a folder"

@@ -303,3 +303,50 @@ def test_ctrl_c_leaves_the_run_and_a_busy_mesh_looks_at_files(laptop: Laptop, ho
         assert f"{folder}/note.txt cannot be looked at: no node with a free slot" in without
     finally:
         laptop.run("meshflow cancel busy")
+
+
+OWN_PROJECT = """
+from pathlib import Path
+
+from meshflow import ShellTask, find_files, read_rows, task, workflow
+
+upper = ShellTask("upper", "sh tools/upper.sh <raw/$s.txt >out/$s.txt", inputs=["raw/$s.txt"], outputs=["out/$s.txt"])
+
+
+@task(inputs=["out/"], outputs=["all/report.bin"])
+def merge(made, rows):
+    parts = [each.read_bytes() for each in sorted(Path("out").iterdir())]
+    Path("all/report.bin").write_bytes(open("title.txt", "rb").read() + b"".join(parts) + bytes(range(256)) * 8000)
+    return len(rows)
+
+
+@workflow
+def own():
+    return merge(upper.map(find_files("raw/$s.txt")), read_rows("samples.csv"))
+"""
+
+
+@on("darwin")
+def test_a_run_has_the_files_of_the_project(laptop: Laptop) -> None:
+    files = {
+        "own.py": OWN_PROJECT,
+        "raw/a.txt": "a\n",
+        "raw/b.txt": "b\n",
+        "title.txt": "title\n",
+        "samples.csv": "s\na\n",
+    }
+    for name, text in files.items():
+        laptop.write(name, text)
+    (laptop.folder / "tools/upper.sh").write_text("tr a-z A-Z\n")
+    report = laptop.folder / "all/report.bin"
+    assert laptop.run("meshflow run own.py")[0] == "1\n"
+    assert report.read_bytes() == b"title\r\nA\r\nB\r\n" + bytes(range(256)) * 8000
+    assert "nothing to retry" in laptop.run("meshflow retry @last", 2)[1]
+
+    laptop.write("raw/b.txt", "c\n")
+    assert "upper[0]" not in laptop.plan()
+    errors = laptop.run("meshflow run own.py")[1]
+    assert report.read_bytes().startswith(b"title\r\nA\r\nC\r\n")
+    assert "1 kept" in errors
+    laptop.run("meshflow files --to copies")
+    assert (laptop.folder / "copies/all/report.bin").read_bytes() == report.read_bytes()

@@ -15,7 +15,7 @@ from contextlib import closing
 import pytest
 
 from meshflow.node.side_process import program_of
-from meshflow.protocol.folders import AskFolder, BoundFolder, ServerReport
+from meshflow.protocol.folders import AskFolder, BoundFolder, ServerReport, ServerRequest
 from meshflow.protocol.structs import from_line, to_line
 from meshflow.system.folder_identity import MARKER, identify
 from meshflow.values.channel import Channel, ChannelBroken
@@ -39,7 +39,8 @@ def ticket():
         print('"127.0.0.1"', file=server.stdin)
 
         def ask(folder):
-            print(to_line(("me", AskFolder(1, folder.identity, wants_ticket=True))), file=server.stdin, flush=True)
+            request = ServerRequest("me", AskFolder(1, folder.identity, wants_ticket=True))
+            print(to_line(request), file=server.stdin, flush=True)
             answers = (from_line(line, ServerReport).answer for line in server.stdout)
             return next(filter(None, answers)).ticket._replace(host="127.0.0.1")
 

@@ -63,7 +63,7 @@ FROZEN = """
     160 ErrorInfo, 161 Note, 162 OutcomeFacts, 163 FolderIdentity, 164 BoundFolder, 169 RecordedFacts,
 170 PutFile, 171 FindFile, 175 SentValue, 176 ValueWait,
     180 Permit, 181 PermitsWanted, 182 PermitsGranted, 183 RelayedNotice, 184 NoticeAck, 213 AskWait, 214 WaitAnswer,
-    215 Segment, 216 SegmentAck,
+    215 Segment, 216 SegmentAck, 217 OfferFolders,
     185 Holder, 186 Ledger, 187 CommandReport, 188 ResourceHold, 189 BlockedTask,
     190 TaskCalled, 191 StartCall, 192 CallStarted, 193 ReadEnds, 194 ReadValues, 195 CancelCall, 196 CallFailure,
     197 CallEnd, 198 CallEnds, 199 CalledAs,

@@ -1,5 +1,6 @@
 """`meshflow run`: run a workflow immediately, on a private node that ends with the command."""
 
+import dataclasses
 import gc
 import os
 from collections.abc import Callable, Mapping
@@ -26,6 +27,7 @@ from meshflow.cli.submission import load_submission
 from meshflow.errors import MeshflowError
 from meshflow.rare_collection import rarely_collected, reports_leaks
 from meshflow.session.history import NODE_NAME
+from meshflow.system.platforms import require_linux
 
 if TYPE_CHECKING:
     from meshflow.cli.shared_resources import SharedResources
@@ -79,8 +81,9 @@ def run(
     """Run WORKFLOW (a name, see `meshflow workflows`, a Python file, or a YAML file with a flow of flows or a
     template), show it until it ends, and print its result.
 
-    The tasks run on this machine, and end with the command; with --connect, they run on that mesh. The run and its
-    cache are kept, so `meshflow explain`, `debug`, `retry`, `logs` and `result` work afterwards without a node.
+    The tasks run on this machine, and end with the command; with --connect, they run on that mesh, with the declared
+    files of this project. The run and its cache are kept, so `meshflow explain`, `debug`, `retry`, `logs` and
+    `result` work afterwards without a node.
     A result that cannot be printed whole, such as a picture, is kept in a file. The exit code tells how the run ended.
     """
     from meshflow.session.runs.part import Part
@@ -90,6 +93,10 @@ def run(
     config, part = load_config(), Part.of(only, until, again)
     load = partial(load_submission, workflow=workflow, pairs=[*pairs, *more])
     load = partial(load, queue=queue, environment=environment, may_connect=is_remote)
+    if is_remote:
+        load = partial(_with_own_files, load)
+    else:
+        require_linux("`meshflow run` without --connect")
     if dry_run or adopt:
         mesh = config if is_remote else None
         show_plan(load(config), part, output, adopts=adopt, is_dry=dry_run, remake=remake, trace=trace, mesh=mesh)
@@ -122,6 +129,12 @@ def run(
 
             debug_here(started, None, same_code=True)
     ctx.exit(exit_code_for_state(state))
+
+
+def _with_own_files(load: "Callable[[Config], Submission]", config: "Config") -> "Submission":
+    from meshflow.packing.folder_uses import ClientFiles
+
+    return dataclasses.replace(load(config), client_files=ClientFiles.ALWAYS)
 
 
 def _note_other_work(

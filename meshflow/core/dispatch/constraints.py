@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from meshflow.core.dispatch.project_need import ProjectNeed
 from meshflow.ids import NodeId
-from meshflow.protocol.folders import serving_nodes
+from meshflow.protocol.folders import FIRST_BUILD_WITH_CLIENT_FOLDERS, serving_nodes
 from meshflow.protocol.member import HostPath, Member, common_ailment
 from meshflow.protocol.needs import NO_NEEDS, Needs
 from meshflow.protocol.resources import amounts_of, lacking, total_of
@@ -116,6 +116,9 @@ def match(constraints: Constraints, members: Sequence[Member]) -> Match:
     mismatches = {each.id: found for each in members if (found := _unmet_requirement(constraints, each))}
     if constraints.without_folders and constraints.unserved_folder(members):
         mismatches |= {each.id: Mismatch.FOLDER for each in members if each.id in constraints.without_folders}
+    if constraints.folders and any(folder.is_of_client for folder in constraints.folders):
+        outdated = [each.id for each in members if each.build < FIRST_BUILD_WITH_CLIENT_FOLDERS]
+        mismatches = dict.fromkeys(outdated, Mismatch.FOLDER) | mismatches
     if constraints.project is not None and can_get_project(constraints, members):
         lacking_project = [each.id for each in members if constraints.project.excludes(each.id)]
         mismatches = dict.fromkeys(lacking_project, Mismatch.FOLDER) | mismatches

@@ -29,7 +29,7 @@ from meshflow.core.owner.jobs import JobFactory
 from meshflow.core.owner.liveness import Liveness
 from meshflow.core.owner.owner_settings import OwnerSettings
 from meshflow.core.owner.ownership import RunLog
-from meshflow.core.owner.project_placement import ProjectPlacement
+from meshflow.core.owner.project_placement import project_placement
 from meshflow.core.owner.ranking import Ranking
 from meshflow.core.owner.reports import ReportHandler
 from meshflow.core.owner.scheduler import DagScheduler
@@ -95,7 +95,7 @@ class DagOwner:
         self.blobs = blobs = BlobTracker(record.run, fold, settings.keep_s)
         self._ranking = ranking = Ranking(fold, definition, earlier)
         host = fold.spec.project
-        project = None if host is None else ProjectPlacement(host, fold, dispatcher, earlier)
+        project = None if host is None else project_placement(host, fold, dispatcher, earlier)
         if project is not None:
             ranking.remembered = project.remembered
         self.placement = placement = TaskPlacement(record.run, fold, dispatcher, blames or Blames(), project)

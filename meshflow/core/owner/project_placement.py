@@ -13,7 +13,7 @@ from meshflow.ids import NodeId
 from meshflow.protocol.directives import Start
 from meshflow.protocol.folders import serving_nodes
 from meshflow.protocol.graph import OF_LISTS, TaskSpec
-from meshflow.protocol.outcomes import Note, Outcome, Topic
+from meshflow.protocol.outcomes import Cause, ErrorInfo, Note, Outcome, Topic
 from meshflow.protocol.project import ProjectHost
 
 _SECTION = "project "
@@ -120,6 +120,10 @@ class ProjectPlacement:
             self.notes.append(Note(Topic.PROJECT_FILES, f"{name!r} ({self._files[kind]})", kind))
         return is_new
 
+    def failure_for(self, task: int, kind: str, outcome: Outcome) -> Outcome | None:
+        """The outcome of a returned task that no host can run; None: the task gets another attempt."""
+        return None
+
     def _pass_on(self, notes: tuple[Note, ...]) -> None:
         for note in notes:
             key = note.topic, note.step or note.detail
@@ -164,6 +168,50 @@ class ProjectPlacement:
     def _rematch(self) -> None:
         self._can_move = {}
         self._dispatcher.rematch()
+
+
+class ClientProjectPlacement(ProjectPlacement):
+    """For a project on the computer of a client. No task can move there, so a task that uses the project fails."""
+
+    def need_of(self, task: int, kind: str) -> None:
+        """The project is no constraint."""
+
+    def is_plain_for(self, node: NodeId) -> bool:
+        """No node sees the project."""
+        return False
+
+    def start_of(self, task: int, kind: str, required: Constraints, node: NodeId) -> Start:
+        """A node that cannot notice a use starts tasks in its own folder, with the notes for that."""
+        if task in self._in_node_folder or node in self._lacking:
+            return Start.NODE_FOLDER
+        return Start.PROJECT_OR_STAND_IN
+
+    def failure_for(self, task: int, kind: str, outcome: Outcome) -> Outcome | None:
+        """A task is repeated after a possible false alarm, or for a file that only the folder of its node has."""
+        self._pass_on(outcome.notes)
+        is_in_node_folder = outcome.error is not None and outcome.error.is_in_node_folder
+        may_repeat = not self._fold.tasks.shapes[task].at_most_once
+        if not outcome.summary or (may_repeat and (is_in_node_folder or self._may_be_false_alarm(task, kind, outcome))):
+            return None
+        summary = (
+            f"it uses {outcome.summary} in the project folder {self._host.place}, but only declared files are sent "
+            "from and to that computer; declare its files in inputs= and outputs="
+        )
+        return Outcome(Cause.NEEDS_PROJECT, summary, error=ErrorInfo(is_permanent=True))
+
+    def note_returned(self, task: int, kind: str, node: NodeId, outcome: Outcome) -> bool:
+        """For a task that has no `failure_for`."""
+        if not outcome.summary:
+            self._lacking[node] = None
+        elif outcome.error is not None and outcome.error.is_in_node_folder:
+            self._in_node_folder[task] = None
+        return False
+
+
+def project_placement(host: ProjectHost, fold: DagRun, dispatcher: Dispatcher, earlier: bytes) -> ProjectPlacement:
+    """The placement for a project on this host."""
+    kind = ClientProjectPlacement if host.place.is_of_client else ProjectPlacement
+    return kind(host, fold, dispatcher, earlier)
 
 
 def _code_of(spec: TaskSpec) -> str:

@@ -106,9 +106,12 @@ class ReportHandler:
                 self._scheduler.requeue_all()
             return self._returned(sender, Returned(attempt), now + RETURN_DELAY_S)
         if report.state is State.QUEUED and read_outcome(report).cause is Cause.NEEDS_PROJECT:
-            if self._placement.lacks_project(task, sender, read_outcome(report)):
-                self._scheduler.requeue_all()
-            return self._returned(sender, Returned(attempt))
+            failure = self._placement.project_failure(task, read_outcome(report))
+            if failure is None:
+                if self._placement.lacks_project(task, sender, read_outcome(report)):
+                    self._scheduler.requeue_all()
+                return self._returned(sender, Returned(attempt))
+            report = with_outcome(replace(report, state=State.FAILED), failure)
         passed = self._blobs.passed_to(task) if self._fold.held and not self._active.is_first(task) else None
         if not self._attempts.remove(task):  # In its chain, it has got an input that no longer counts.
             self._blobs.discard(task, report.value)

@@ -107,6 +107,10 @@ class TaskPlacement:
             return Start.ANYWHERE
         return self.project.start_of(task, self._kind(task), self._requirements(task), node)
 
+    def project_failure(self, task: int, outcome: Outcome) -> Outcome | None:
+        """As `ProjectPlacement.failure_for`."""
+        return None if self.project is None else self.project.failure_for(task, self._kind(task), outcome)
+
     def lacks_project(self, task: int, node: NodeId, outcome: Outcome) -> bool:
         """As `ProjectPlacement.note_returned`."""
         return self.project is not None and self.project.note_returned(task, self._kind(task), node, outcome)

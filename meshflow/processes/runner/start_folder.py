@@ -28,6 +28,7 @@ from meshflow.protocol.records import State
 from meshflow.protocol.requests import GetBlob
 from meshflow.protocol.structs import replace
 from meshflow.system.error_analysis import foreign_text
+from meshflow.volumes import run_folders
 from meshflow.volumes.run_folders import RunFolders
 
 if TYPE_CHECKING:
@@ -131,7 +132,10 @@ class StartFolder:
             self.close()
             guard = self._own_guard = ProjectGuard(project, unseen)
             states.stand_ins[guard.stand_in.path] = project.path
-        guard.serve(project, partial(_names_on_server, folders, project.path))
+        if project.is_on_client:
+            guard.serve(project, partial(_names_on_client, project.path))
+        else:
+            guard.serve(project, partial(_names_on_server, folders, project.path))
         behind_stand_ins[guard.stand_in.path] = project
         self._guarded_run = ""
         return guard
@@ -160,6 +164,8 @@ class StartFolder:
         """The end of an attempt in a stand-in that has used this file."""
         assert self.guard is not None
         has_file = self._may_fall_back and os.path.lexists(os.path.join(self.node_folder, file))
+        if has_file and self.guard.project.is_on_client:  # No attempt in the project will show whether it has the file.
+            has_file = not file.startswith("..") and file.partition("/")[0] not in self.guard.stand_in.names
         error = ErrorInfo(is_in_node_folder=True) if has_file else None
         return AttemptEnd(State.QUEUED, replace(self.guard.outcome(), error=error), b"", None)
 
@@ -221,3 +227,10 @@ def _names_on_server(folders: RunFolders, path: str) -> list[str]:
         return link.state_of(Dependency(Kind.LISTED, path)).splitlines()
     finally:
         link.close()  # A draining server waits for its connections.
+
+
+def _names_on_client(path: str) -> list[str]:
+    """A client serves only volumes. Without one, no task can add names to those of the submission."""
+    listing = Dependency(Kind.LISTED, path)
+    link = None if run_folders.active is None else run_folders.active.link_for(listing)
+    return [] if link is None else link.state_of(listing).splitlines()

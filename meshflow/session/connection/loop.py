@@ -54,6 +54,7 @@ from meshflow.pickling.buffers import files
 from meshflow.protocol.blob_messages import AskBlob, BlobAt
 from meshflow.protocol.client_messages import AskStatus, NodeStatus, StoreAnswers, Watched
 from meshflow.protocol.effects import Effect, Send
+from meshflow.protocol.folders import AskFolder
 from meshflow.protocol.member import Member, Status
 from meshflow.protocol.messages import Message
 from meshflow.protocol.records import RunRecord
@@ -647,6 +648,8 @@ class ClientLoop:
             self.transfers().exchange.handle(sender, message)
         elif isinstance(message, StreamMessage) and message.port != NO_PORT:
             self.transfers().streams.handle(sender, message)
+        elif isinstance(message, AskFolder):
+            self.transfers().offers.handle(sender, message)
         elif isinstance(message, Watched):
             self._waiters.receive(message, now)
             self._subscriptions.receive(message, now)
@@ -715,6 +718,8 @@ class ClientLoop:
         if now - self._alive_at >= _ALIVE_S and (self._results.is_holding or self._has_uploads):
             self._alive_at = now
             self._perform(self._caller.keep_alive())
+        if self._transfers is not None and self._transfers.offers.is_active:
+            self.transfers().offers.renew(self._members)
         if not self._addresses or self._unanswered_count > 1:
             seeds: Sequence[str] = ()
             with suppress(UsageError, OSError):  # The folder with the addresses may be unreadable for now.

@@ -211,8 +211,12 @@ class Mesh:
 
     def nearest_host(self) -> str:
         """This host if it has a node; otherwise the host of the first node that has answered."""
+        return socket.gethostname() if self.has_own_node() else self._first_host
+
+    def has_own_node(self) -> bool:
+        """Whether this host has a node."""
         own = socket.gethostname()
-        return own if not self.route.is_remote and any(each.host == own for each in self.living()) else self._first_host
+        return not self.route.is_remote and any(each.host == own for each in self.living())
 
     def start_loop(self, max_out: int | None = None) -> "ClientLoop":
         """Start the loop that makes calls and waits for runs. At most `max_out` calls run at the same time; None: as

@@ -25,6 +25,7 @@ from meshflow.protocol.member import Member
 from meshflow.protocol.messages import Message
 from meshflow.protocol.outcome_adapter import read_store_failure
 from meshflow.protocol.requests import Answer, ReadOutput, Request
+from meshflow.protocol.stream_messages import NO_PORT, StreamMessage
 from meshflow.protocol.structs import Struct, field
 from meshflow.protocol.wire import encode_message
 from meshflow.store.base import NoPrimary
@@ -196,6 +197,8 @@ class StoreRequests(Generic[N]):
                 self._on_error(whole, now)
 
     def _receive_from_home(self, message: Message, now: float) -> Message | None:
+        if isinstance(message, StreamMessage) and message.port != NO_PORT:  # It carries the files of a folder.
+            return None
         try:
             whole = self._messages.receive(message, now)
         except PeerError as problem:

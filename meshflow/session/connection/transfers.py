@@ -16,10 +16,11 @@ from meshflow.ids import NO_NODE, NodeId, RunId, calls_of
 from meshflow.protocol.blob_messages import AskBlob, BlobAt
 from meshflow.protocol.messages import Message
 from meshflow.protocol.records import Value
+from meshflow.session.connection.folder_offers import FolderOffers
 from meshflow.system.memory_file import MemoryFile, write_memory_file
 from meshflow.system.platforms import IS_LINUX
 from meshflow.values.exchange import Exchange, Then
-from meshflow.values.port_streams import PortStreams
+from meshflow.values.port_streams import LOOPBACK, PortStreams
 from meshflow.values.shelf import Shelf, default_limit_bytes
 from meshflow.values.ticket_port import AT_ONCE
 
@@ -49,7 +50,8 @@ class Transfers:
         """Something in it is ready when `step` has work. Unless the transfers are idle, that must also be called
         regularly."""
         self._loop = asyncio.SelectorEventLoop(self.selector)
-        self.streams = PortStreams("", self._loop, send, lambda node: not host_of(node))
+        self.streams = PortStreams(LOOPBACK, self._loop, send, lambda node: not host_of(node))
+        self.offers = FolderOffers(self._loop, self.streams, send)
         self.exchange = Exchange(me, None, self._loop, self)
         memory_bytes = default_limit_bytes() if IS_LINUX else 0  # Other systems have no files in memory.
         self.shelf = Shelf(memory_bytes, lambda: Path(tempfile.gettempdir()), self._loop, _MAX_FILES)
@@ -60,7 +62,7 @@ class Transfers:
     @property
     def is_idle(self) -> bool:
         """Whether nothing is on its way."""
-        return self.exchange.is_idle and self.streams.is_idle
+        return self.exchange.is_idle and self.streams.is_idle and not self.offers.expects_connection
 
     def step(self) -> None:
         """Do what is due."""
@@ -78,6 +80,7 @@ class Transfers:
         """End all transfers, without an answer."""
         self.exchange.close()
         self.streams.close()
+        self.offers.close()
         self.shelf.close()
         self._loop.close()
 

@@ -2,8 +2,9 @@
 
 A path means the folder that the submitter sees. There are two exceptions:
 - All steps of the volume are tied to single hosts by their queues or needs, and these hosts have such a folder.
-- No node sees the submitter's folder, as for a laptop. The path then means the folder of the host that the submitter
-  is connected to, or else the only one that the nodes have.
+- No node sees the submitter's folder, as for a laptop. The submitter then serves the folders in its project, as far as
+  `ClientFiles` says so. Any other path means the folder of the host that the submitter is connected to, or else the
+  only one that the nodes have.
 
 A path that no host has stays unbound, because a task may still create the folder.
 """
@@ -14,19 +15,32 @@ import os
 import socket
 from collections.abc import Collection, Sequence
 from functools import cached_property, partial
+from pathlib import Path
 
 from meshflow.core.dispatch.constraints import match, requirements
 from meshflow.errors import UsageError
-from meshflow.packing.folder_uses import FolderUse
+from meshflow.packing.folder_uses import ClientFiles, FolderUse
 from meshflow.packing.submission import Submission
-from meshflow.protocol.folders import AskFolder, BoundFolder, FolderAnswer, FolderIdentity, serving_nodes
+from meshflow.protocol.folders import (
+    AskFolder,
+    BoundFolder,
+    FolderAnswer,
+    FolderIdentity,
+    possible_relays,
+    serving_nodes,
+)
 from meshflow.protocol.graph import WorkflowSpec
 from meshflow.protocol.job_adapter import read_needs
 from meshflow.protocol.member import HostPath, Member
 from meshflow.protocol.structs import replace
 from meshflow.session.connection.mesh import Mesh
+from meshflow.session.connection.task_slot import is_task_process
+from meshflow.sources.script import current_folder
+from meshflow.system.folder_identity import MARKER, identify, is_own_folder, sees
+from meshflow.system.node_paths import local_name, source_name
 from meshflow.system.platforms import IS_LINUX
 from meshflow.system.time_limit import results_within
+from meshflow.system.users import process_user
 
 _MAX_ASKED = 32
 _DISK_S = 30.0
@@ -35,10 +49,15 @@ _log = logging.getLogger(__name__)
 
 
 def with_folders(
-    submission: Submission, mesh: Mesh, earlier: WorkflowSpec | None = None, *, is_dry: bool = False
+    submission: Submission,
+    mesh: Mesh,
+    earlier: WorkflowSpec | None = None,
+    *,
+    is_dry: bool = False,
+    may_serve: bool = True,
 ) -> Submission:
     """The submission with its folders. `earlier` is the run or schedule that it continues, possibly on another host.
-    `is_dry`: nothing is written.
+    `is_dry`: nothing is written. `may_serve`: this client can stay until the run ends.
 
     Raises:
         UsageError: only this computer has a folder and has no node, or it is unclear which host's folder is meant.
@@ -51,10 +70,14 @@ def with_folders(
     before = {folder.path: folder for folder in (earlier.folders if earlier else ())}
     if by_path and not mesh.is_offline:
         mesh._request_status()  # Nodes may have come and gone.
+    may_serve = may_serve and not (is_packed_by_task or is_task_process() or mesh.has_own_node())
+    is_on_client = earlier is not None and earlier.project is not None and earlier.project.is_on_client
     folders = []
     for path, uses in by_path.items():
-        is_project = _code_path(submission).startswith(f"{path}/")
+        is_project = source_name(_code_path(submission)).startswith(f"{path}/")
         search = _Search(mesh, path, uses, origin, is_project=is_project, is_dry=is_dry)
+        if may_serve and _is_in_project(path, submission):
+            search.client_files = ClientFiles.ALWAYS if is_on_client else submission.client_files
         if path in before:
             folders.append(search.renewed(before[path]))
         elif folder := search.folder(is_submitter=not is_packed_by_task):
@@ -70,6 +93,22 @@ def _code_path(submission: Submission) -> str:
     if submission.source or submitted is None:
         return submission.source
     return os.path.realpath(submitted.path) if submitted.path else os.path.join(submitted.loaded_in, "")
+
+
+def _is_in_project(path: str, submission: Submission) -> bool:
+    """Whether it is in the folder of the script, or in the current folder. A home folder is a project only for a
+    script in it."""
+    home = os.path.expanduser("~")
+    roots = [os.path.dirname(_code_path(submission))]
+    if not Path(home).is_relative_to(current_folder()):
+        roots.append(current_folder())
+    return any(Path(os.path.realpath(local_name(path))).is_relative_to(root) for root in roots if root)
+
+
+def is_seen_by_nodes(mesh: Mesh, identity: FolderIdentity) -> bool:
+    """Whether a node sees this folder of the client."""
+    search = _Search(mesh, os.fsdecode(identity.path), [], mesh.nearest_host(), is_project=True, is_dry=True)
+    return search.is_seen(identity)
 
 
 def with_loader_folders(
@@ -122,9 +161,11 @@ class _Search:
         self, mesh: Mesh, path: str, uses: Sequence[FolderUse], origin: str, *, is_project: bool, is_dry: bool
     ) -> None:
         self._mesh, self._path, self._uses, self._origin, self._is_project = mesh, path, uses, origin, is_project
+        self._is_dry = is_dry
         self._may_mark = not is_dry and any(use.writes for use in uses)
         self._nodes = [each for each in mesh.living() if not each.is_keeper]
         self._unseen = FolderIdentity(os.fsencode(path), origin)
+        self.client_files = ClientFiles.NEVER
 
     def folder(self, *, is_submitter: bool) -> BoundFolder | None:
         """The folder for a first run; None: the path stays unbound."""
@@ -141,6 +182,8 @@ class _Search:
         answers = self._ask(self._candidates(), own)
         seeing = [host for host, answer in answers.items() if own and answer.is_same]
         found = {host: answer.own for host, answer in answers.items() if answer.own and not self._is_bare(answer, own)}
+        if own is not None and not seeing and self.client_files is ClientFiles.ALWAYS:
+            return self._bind_to_client()
         if self._tied_hosts and found.keys() >= {*self._tied_hosts} and not {*self._tied_hosts} <= {*seeing}:
             return self._bind_to(self._tied_hosts[0], own) if len(self._tied_hosts) == 1 else None
         if own is not None and (has_node or seeing):
@@ -148,13 +191,30 @@ class _Search:
         if found:
             return self._bind_to(self._choose(found), own)
         is_certain = answers.keys() >= {each.host for each in self._candidates()}
-        if own is not None and own.is_local and is_certain and self._has_all_nodes and self._is_declared:
-            raise UsageError(
-                f"the folder {self._path} is only on this computer, which has no node to serve it; copy the folder to "
-                f"{self._origin} and submit there, or name a folder of {self._origin} in Volume(...); or work on this "
-                "computer: meshflow run, or meshflow up with the other hosts"
-            )
+        is_private = own is not None and (own.is_local or not IS_LINUX)
+        if is_private and is_certain and self._has_all_nodes and self._is_declared:
+            if self.client_files is ClientFiles.IF_NEEDED:
+                return self._bind_to_client()
+            raise self._unserved("serves only its project folder, and only to runs that it waits for")
         return None
+
+    def _unserved(self, reason: str) -> UsageError:
+        return UsageError(
+            f"the folder {local_name(self._path)} is only on this computer, which has no node, and {reason}; copy the "
+            f"folder to {self._origin} and submit there, or name a folder of {self._origin} in Volume(...)"
+        )
+
+    def _bind_to_client(self) -> BoundFolder:
+        """The token lets a later command serve the folder, so a run that only reads writes one too."""
+        if not possible_relays(self._nodes):
+            raise self._unserved("cannot serve it to nodes of an earlier version")
+        identity = self._identify_here(marks=not self._is_dry)
+        assert identity is not None
+        return BoundFolder(replace(identity, host=process_user(), is_local=True), process_user())
+
+    def is_seen(self, own: FolderIdentity) -> bool:
+        """Whether a node sees this folder."""
+        return any(answer.is_same for answer in self._ask(self._candidates(), own).values())
 
     def loader_queue(self, folder: BoundFolder, task_queues: Collection[str]) -> str:
         """A queue by which a loader can reach the folder, if possible its present queue; empty: there is none.
@@ -181,6 +241,10 @@ class _Search:
         """The folder of an earlier run. The user may have replaced the folder, but an empty mount point is no
         replacement. A laptop may have another name by now."""
         before = earlier.identity
+        if before.is_of_client:
+            is_here = self.client_files is not ClientFiles.NEVER and self._identify_here(marks=False) is not None
+            is_own = is_here and (process_user() == earlier.server or is_own_folder(before))
+            return self._bind_to_client() if is_own else earlier
         if not self._nodes_on(earlier.server):
             if serving_nodes(earlier.place, self._nodes):
                 return earlier  # The successor checks its folder for each step.
@@ -202,8 +266,6 @@ class _Search:
 
     @staticmethod
     def _has_token(identity: FolderIdentity) -> bool:
-        from meshflow.system.folder_identity import sees
-
         return sees(replace(identity, host=socket.gethostname()))
 
     # --- the steps ---
@@ -286,13 +348,12 @@ class _Search:
         answer = self._ask(nodes, None, marks=self._may_mark).get(host)
         return answer.own if answer else replace(self._unseen, host=host) if nodes else None
 
-    def _identify_here(self) -> FolderIdentity | None:
-        if not IS_LINUX:  # No node sees the disks of such a computer.
-            is_there = os.path.isdir(self._path)
+    def _identify_here(self, *, marks: bool | None = None) -> FolderIdentity | None:
+        marker = MARKER if (self._may_mark if marks is None else marks) else ""
+        if not IS_LINUX and self.client_files is ClientFiles.NEVER:  # No node sees the disks of such a computer.
+            is_there = os.path.isdir(local_name(self._path))
             return FolderIdentity(self._unseen.path, socket.gethostname(), boot="unknown") if is_there else None
-        from meshflow.system.folder_identity import MARKER, identify
-
-        found = results_within(_DISK_S, {0: partial(identify, self._path, MARKER if self._may_mark else "")})
+        found = results_within(_DISK_S, {0: partial(identify, local_name(self._path), marker)})
         if not found:
             raise UsageError(f"the disk of the folder {self._path} does not answer within {_DISK_S:g} s")
-        return found[0]
+        return found[0] and replace(found[0], path=self._unseen.path)

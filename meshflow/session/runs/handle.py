@@ -189,7 +189,9 @@ class RunHandle:
     ) -> RunSubscription:
         """Follow the run from its beginning, for programs that do something else in the meantime. `mesh` is the
         connection to use; None: that of the client. Without events, the view of a large run is ready much sooner."""
-        mesh = mesh or self._client.connections.dedicated()
+        if mesh is None:
+            self._client._own_folders.resume(self._record)
+            mesh = self._client.connections.dedicated()
         follower = Follower(
             self.id,
             node_name=mesh.node_name,
@@ -228,6 +230,7 @@ class RunHandle:
         return self._wait(wait_s(timeout, timeout_s))
 
     def _wait(self, timeout_s: float | None, on_pending: OnPending | None = None) -> State:
+        self._client._own_folders.resume(self._record)
         monitor = QueueMonitor(self._client.mesh, self.id)
         ended = self._client.connections.wait_in_loop(self.id, on_pending)
         if ended is None:
@@ -241,6 +244,7 @@ class RunHandle:
                 self._record = ended.result()
             finally:
                 ended.cancel()
+        self._client._own_folders.withdraw(self.id)
         self._warn_of_notes()
         return self._record.state
 
@@ -323,6 +327,7 @@ class RunHandle:
     def record_end(self, view: RunView | RunRecord) -> None:
         """Take the final state of the run from a view or record that was made from its logs. The record in the store
         gets it a moment later."""
+        self._client._own_folders.withdraw(self.id)
         if isinstance(view, RunRecord):
             self._record = view
             return

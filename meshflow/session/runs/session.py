@@ -30,6 +30,7 @@ from meshflow.session.connection.pool import Connections
 from meshflow.session.connection.subscriptions import MeshSubscription
 from meshflow.session.connection.task_slot import is_task_process
 from meshflow.session.runs.handle import RetryPlan, RunHandle
+from meshflow.session.runs.own_folders import OwnFolders
 from meshflow.system.platforms import IS_LINUX
 from meshflow.system.users import current_user
 from meshflow.views.nodes import NodeReport
@@ -93,6 +94,7 @@ class Session:
         else:
             self.config = given_config(config)
             mesh.connect()
+        self._own_folders = OwnFolders(self, connect or self.config.settings.mesh.connect)
         self._connections = Connections(mesh)
         folder_sources.add(self)
         self._reported_queues: set[str] = set()
@@ -156,6 +158,7 @@ class Session:
         """Leave the mesh. Runs continue."""
         folder_sources.discard(self)
         if self._connections is not None:
+            self._own_folders.close()
             self._connections.close()
 
     @property
@@ -191,10 +194,8 @@ class Session:
         from meshflow.session.runs.creation import creation_requests, run_id_in_errors, save_code
         from meshflow.session.runs.data import save_data
         from meshflow.session.runs.fit_check import warn_of_misfits
-        from meshflow.session.runs.folders import with_folders
-        from meshflow.session.runs.part import Part, restricted
-        from meshflow.session.runs.placement import check_placement, placed, prioritized, remaking
-        from meshflow.session.runs.project import with_project
+        from meshflow.session.runs.part import Part
+        from meshflow.session.runs.placement import prioritized, remaking
         from meshflow.session.runs.start_times import start_of
         from meshflow.session.runs.unserved_queues import warn_of_unserved_queues
         from meshflow.sources.script import current_folder
@@ -204,13 +205,9 @@ class Session:
         start_at = None if at is None else start_of(at, now, self.config.settings.cli.time_format)
         self.mesh.connect()  # Without a node, nothing was accepted, and the error need not mention the run.
         self._check_python(submission)
-        submission = with_folders(submission, self.mesh)
         part = Part.of(only, until, again)
-        part = self._completed_part(submission, part) if part.only else part
-        placement = Placement(current_folder(), bool(here), pool or "", bool(trace), part.only, part.until)
-        check_placement(submission, placement, self.mesh)
-        submission = with_project(submission, self.mesh, placement, node_folder=node_folder)
-        submission = prioritized(placed(restricted(submission, part), placement), priority)
+        placement = Placement(current_folder(), bool(here), pool or "", bool(trace))
+        submission = prioritized(self._placed(submission, part, placement, node_folder=node_folder), priority)
         submission = remaking(submission) if remake else submission
         record, requests = creation_requests(
             submission, run, now, start_at=start_at, keep_going=keep_going, user=self._user()
@@ -219,7 +216,7 @@ class Session:
             return earlier
         save_code(self, submission)
         save_data(self.mesh, run, submission.data)
-        with run_id_in_errors(record.run):
+        with self._own_folders.serving(run, submission.spec.folders), run_id_in_errors(record.run):
             for request in requests:
                 answer = self.ask(request)
                 if isinstance(answer, Refused):
@@ -233,6 +230,22 @@ class Session:
             warn_of_unmet_needs(submission.dags.values(), self.mesh)
         earlier = None if answer is True else self._submitted_before(id, record, submission)
         return earlier or RunHandle(self, record, submission.dags)
+
+    def _placed(
+        self, submission: "Submission", part: "Part", placement: Placement, *, node_folder: bool
+    ) -> "Submission":
+        """The part of the submission, with its folders and its project."""
+        from meshflow.session.runs.folders import with_folders
+        from meshflow.session.runs.part import restricted
+        from meshflow.session.runs.placement import check_placement, placed
+        from meshflow.session.runs.project import with_project
+
+        submission = with_folders(submission, self.mesh, may_serve=not node_folder)
+        part = self._completed_part(submission, part) if part.only else part
+        placement = placement._replace(only=part.only, until=part.until)
+        check_placement(submission, placement, self.mesh)
+        submission = with_project(submission, self.mesh, placement, node_folder=node_folder)
+        return placed(restricted(submission, part), placement)
 
     def _check_python(self, submission: "Submission") -> None:
         if self.mesh.route.is_remote:

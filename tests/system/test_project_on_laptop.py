@@ -1,0 +1,316 @@
+"""A project that only a laptop has runs on two hosts, and leaves what it would leave in the laptop's shell."""
+
+import json
+import os
+import re
+import shlex
+import signal
+import subprocess
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from meshflow.testing.lab.firewalls import set_firewall
+from meshflow.testing.lab.line_model import Quality
+from tests.patience import PATIENCE_S
+from tests.skips import LONG
+from tests.system.far import CONNECT, SHORT_LINE, far_lab
+from tests.system.real_mesh import eventually
+
+pytestmark = pytest.mark.system
+
+MASK = Path(__file__).parents[1] / "masked.py"
+SIZE_BYTES = 4_000_000
+SLOW_LINE = Quality(round_trip_s=0.02, bits_per_s=20e6)
+
+HEAD = """
+import os, socket, time
+from pathlib import Path
+from meshflow import ShellTask, Volume, find_files, task, workflow
+"""
+
+PIPELINE = """
+upper = ShellTask("upper", "sh tools/upper.sh <raw/$s.txt >out/$s.txt", inputs=["raw/$s.txt"], outputs=["out/$s.txt"])
+
+@task(inputs=["out/"], outputs={"out": "report.txt"}, queue="second")
+def merge(made, out):
+    parts = [each.read_text() for each in sorted(Path("out").iterdir())]
+    Path(out).write_text(open("title.txt").read() + "".join(parts))
+    return socket.gethostname()
+
+@workflow
+def pipeline():
+    return merge(upper.map(find_files("raw/$s.txt")))
+"""
+
+LARGE = """
+def copy(name, queue):
+    return ShellTask(name, f"(cat big.bin; echo {name} EDITION) | cksum >{name}", inputs=["big.bin"], outputs=[name],
+                     queue=queue)
+
+@workflow
+def pipeline():
+    copy("first", "task")()
+    copy("second", "second")()
+"""
+
+
+@pytest.fixture(scope="module")
+def shared(tmp_path_factory):
+    with far_lab(tmp_path_factory.mktemp("far") / "lab", "lab2") as far:
+        other = far.lab.hosts["lab2"]
+        far.server.run("meshflow", "up", "--slots", "2", "--bind", f"{far.server.ip}:4700")
+        (other.home / "key").write_bytes(Path(far.server.run("meshflow", "key", "make").strip()).read_bytes())
+        (other.home / "key").chmod(0o600)
+        other.environment["MESHFLOW_KEY_FILE"] = str(other.home / "key")
+        words = ["--queues", "second", "--slots", "2", "--bind", f"{other.ip}:4700", "--join", f"{far.server.ip}:4700"]
+        set_firewall(far.laptop, [])
+        with other.start("meshflow", "node", *words, stderr=subprocess.DEVNULL) as node:
+            try:
+                eventually(lambda: "lab2" in far.server.run("meshflow", "nodes"), "both nodes are up")
+                yield far
+            finally:
+                node.kill()
+
+
+class Project:
+    """A folder at the same path on every host. Each host has its own /tmp."""
+
+    def __init__(self, far, name):
+        self.far = far
+        self.path = f"/tmp/{name}/project"
+        self.folder = self.on(far.laptop)
+        self.program = ["meshflow"]
+
+    def on(self, host):
+        return host.tmp / self.path.removeprefix("/tmp/")
+
+    def write(self, files, host=None):
+        for name, content in files.items():
+            path = self.on(host or self.far.laptop) / name
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_bytes(content if isinstance(content, bytes) else content.encode())
+
+    def script(self, text):
+        self.write({"pipeline.py": HEAD + text})
+
+    @contextmanager
+    def start(self, line):
+        words = shlex.split(line)
+        if words[0] != "python":
+            words = [*self.program, "--connect", CONNECT, *words]
+        pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
+        with self.far.laptop.start("env", "-C", self.path, *words, **pipes) as process:
+            try:
+                yield process
+            finally:
+                process.kill()
+
+    def run(self, line, code=0):
+        with self.start(line) as process:
+            return finish(process, code)
+
+    def explain(self):
+        return self.far.server.run("meshflow", "explain", "@last")
+
+    def carried_bytes(self):
+        usage = self.far.line.usage()
+        return usage.sent_bytes + usage.received_bytes
+
+
+def finish(process, code=0):
+    said = process.communicate(timeout=3 * PATIENCE_S)[0]
+    assert process.returncode == code, said
+    return said
+
+
+@pytest.fixture
+def project(shared, request):
+    shared.line.set(Quality(round_trip_s=0.002))
+    return Project(shared, re.sub(r"\W", "_", request.node.name))
+
+
+def write_pipeline(project):
+    project.script(PIPELINE)
+    project.write({"raw/a.txt": "a\r\n", "raw/b.txt": "b\n", "title.txt": "title\n", "tools/upper.sh": "tr a-z A-Z\n"})
+
+
+@pytest.mark.parametrize("system", ["linux", "win32", pytest.param("darwin", marks=LONG)])
+def test_a_run_uses_the_files_of_the_laptop_and_not_an_outdated_copy(project, system):
+    if system != "linux":
+        project.program = ["python", str(MASK), system, "-m", "meshflow"]
+    write_pipeline(project)
+    (project.folder / "elsewhere").symlink_to("/etc")
+    project.write({"raw/a.txt": "old\n", "raw/c.txt": "old\n", "title.txt": "old\n"}, project.far.server)
+    if system == "linux":
+        assert "merge" in project.run("run pipeline.py --dry-run")
+        assert not (project.folder / ".meshflow").exists()
+
+    assert "lab2" in project.run("run pipeline.py")
+    assert (project.folder / "report.txt").read_bytes() == b"title\nA\nB\n"
+    assert (project.folder / "out/a.txt").read_bytes() == b"A\r\n"
+    assert sorted(os.listdir(project.on(project.far.server))) == ["raw", "title.txt"]
+    assert "nothing to retry" in project.run("retry @last", 2)
+
+    project.write({"raw/b.txt": "new\n"})
+    plan = json.loads(project.run("retry @last --dry-run -o json"))
+    assert "upper[0]" not in [each["task"] for each in plan["again"]]
+    project.run("retry @last")
+    assert (project.folder / "report.txt").read_bytes() == b"title\nA\nNEW\n"
+    project.run("files --to copies")
+    assert (project.folder / "copies/report.txt").read_bytes() == b"title\nA\nNEW\n"
+
+
+def test_an_input_crosses_the_line_once_for_all_hosts_and_runs(project):
+    project.write({"big.bin": os.urandom(SIZE_BYTES)})
+    before = project.carried_bytes()
+    outputs = set()
+    for edition in "12":
+        project.script(LARGE.replace("EDITION", edition))
+        project.run("run pipeline.py")
+        outputs |= {(project.folder / name).read_text() for name in ("first", "second")}
+    assert len(outputs) == 4
+    assert SIZE_BYTES < project.carried_bytes() - before < 1.5 * SIZE_BYTES
+
+
+UNDECLARED = {
+    "data/x.txt": "return open('data/x.txt').read()",
+    "figure.txt": "Path('figure.txt').write_text('a')",
+    "data": "return os.system('ls data')",
+    "made.txt": "return os.path.exists('made.txt')",
+}
+
+
+@pytest.mark.parametrize("name", UNDECLARED)
+def test_a_task_that_uses_an_undeclared_file_fails_and_names_it(project, name):
+    project.write({"data/x.txt": "x"})
+    project.script(f"""
+@task(retries=2)
+def use(made):
+    {UNDECLARED[name]}
+
+pipeline = workflow(lambda: use({name == "made.txt"} and ShellTask("make", "touch made.txt", outputs=["made.txt"])()))
+""")
+    said = " ".join(project.run("run pipeline.py", 3).split())
+    assert f"it uses {name} in the project folder {project.path} on root@laptop" in said
+    assert "inputs= and outputs=" in said
+
+
+def test_tasks_without_files_and_those_with_files_of_their_node_work_as_before(project):
+    (project.far.server.home / "of_node.txt").write_text("found")
+    project.script("""
+@task
+def scratch():
+    Path("scratch").write_text("a")
+    os.remove("scratch")
+    return "scratch"
+
+pipeline = workflow(lambda: task(lambda *all: "+".join(all))(scratch(), task(lambda: open("of_node.txt").read())()))
+""")
+    assert "scratch+found" in project.run("run pipeline.py")
+    assert os.listdir(project.folder) in (
+        ["pipeline.py"],
+        ["pipeline.py", "__pycache__"],
+        ["__pycache__", "pipeline.py"],
+    )
+
+
+@pytest.mark.parametrize("name", ["../secret.txt", "link.txt"])
+def test_nothing_outside_of_the_project_is_served(project, name):
+    project.write({"../secret.txt": "secret"})
+    (project.folder.parent / "project").mkdir(exist_ok=True)
+    (project.folder / "link.txt").symlink_to("../secret.txt")
+    project.script(
+        f'pipeline = workflow(lambda: ShellTask("a", "cat $x >out", inputs={{"x": "{name}"}}, outputs=["out"])())'
+    )
+    assert "this computer serves nothing else" in " ".join(project.run("run pipeline.py", 3).split())
+    assert not (project.folder / "out").exists()
+
+
+GATED = """
+def pause():
+    Path("GATE.reached").touch()
+    while not os.path.exists("GATE"):
+        time.sleep(0.05)
+
+@task(inputs={"raw": "raw.txt"}, outputs={"out": "first.txt"})
+def first(before, raw, out):
+    if IN_STEP:
+        pause()
+    Path(out).write_text(Path(raw).read_text() + "1")
+
+second = ShellTask("second", "(cat first.txt; echo 2) >second.txt", inputs=["first.txt"], outputs=["second.txt"],
+                   queue="second")
+
+@workflow
+def pipeline():
+    second(first(None if IN_STEP else task(pause)()))
+"""
+
+
+def gated(project, *, is_in_step):
+    gate = project.far.server.home / f"gate-{project.folder.parent.name}"
+    project.script(GATED.replace("GATE", str(gate)).replace("IN_STEP", str(is_in_step)))
+    project.write({"raw.txt": "0"})
+    return gate
+
+
+def test_steps_wait_while_the_laptop_sleeps(project):
+    gate = gated(project, is_in_step=True)
+    with project.start("run pipeline.py") as process:
+        eventually(gate.with_suffix(".reached").exists, "the first step runs")
+        with project.far.laptop.asleep():
+            gate.touch()
+            eventually(lambda: "asleep" in project.explain(), "explain names the laptop")
+            assert f"{project.path} on root@laptop" in " ".join(project.explain().split())
+            project.far.lab.readdress(project.far.laptop)
+        finish(process)
+    assert (project.folder / "second.txt").read_text() == "012\n"
+
+
+def test_the_printed_command_continues_a_run_after_ctrl_c(project):
+    gate = gated(project, is_in_step=False)
+    with project.start("run pipeline.py") as process:
+        eventually(gate.with_suffix(".reached").exists, "the first task runs")
+        os.killpg(process.pid, signal.SIGINT)
+        said = process.communicate(timeout=PATIENCE_S)[0]
+    gate.touch()
+    eventually(lambda: "no longer follows" in " ".join(project.explain().split()), "explain names the laptop")
+    (command,) = re.findall(f"meshflow --connect {CONNECT} (logs -f .*)", said)
+    project.run(command)
+    assert (project.folder / "second.txt").read_text() == "012\n"
+
+
+@pytest.mark.parametrize("direction", ["input", pytest.param("output", marks=LONG)])
+def test_a_transfer_resumes_after_sleep(project, direction):
+    content = os.urandom(SIZE_BYTES)
+    if direction == "input":
+        project.write({"big.bin": content})
+        project.script(
+            'pipeline = workflow(lambda: ShellTask("a", "wc -c <big.bin >out", inputs=["big.bin"], outputs=["out"])())'
+        )
+    else:
+        (project.far.server.home / "big.bin").write_bytes(content)
+        project.script('pipeline = workflow(lambda: ShellTask("a", "cp ~/big.bin out", outputs=["out"])())')
+    project.far.line.set(SLOW_LINE)
+    before = project.carried_bytes()
+    with project.start("run pipeline.py") as process:
+        eventually(lambda: project.carried_bytes() - before > 0.7 * SIZE_BYTES, "most of it has passed")
+        with project.far.laptop.asleep():
+            eventually(lambda: "asleep" in project.explain(), "the connection has ended")
+        finish(process)
+    assert (project.folder / "out").read_bytes() == (b"%d\n" % SIZE_BYTES if direction == "input" else content)
+    assert project.carried_bytes() - before < 1.5 * SIZE_BYTES
+
+
+def test_submit_and_programs_serve_a_project_that_no_host_has(project):
+    project.far.line.set(SHORT_LINE)
+    write_pipeline(project)
+    assert "this command waits" in project.run("submit pipeline.py")
+    assert (project.folder / "report.txt").read_text() == "title\nA\nB\n"
+    project.write({"title.txt": "other\n"})
+    program = f"import meshflow; print(meshflow.Client(connect='{CONNECT}').submit('pipeline.py').result())"
+    assert project.run(f'python -c "{program}"') == "lab2\n"
+    assert (project.folder / "report.txt").read_text() == "other\nA\nB\n"
+    assert "only to runs that it waits for" in " ".join(project.run("schedule add pipeline.py @daily", 2).split())
