@@ -23,6 +23,7 @@ from meshflow.session.runs.exports import image_bytes, image_format
 from meshflow.session.runs.return_values import final_files, final_results, output_for, size_bytes, user_data
 from meshflow.session.runs.rows import maps_of
 from meshflow.sources.import_guard import redirect_output
+from meshflow.system.node_paths import local_name
 from meshflow.views.rows import for_people, rows_of
 from meshflow.views.work import work_of
 from meshflow.volumes.file_ref import FileRef
@@ -110,7 +111,7 @@ def list_files(run: "RunHandle", view: "RunView") -> None:
         hint(f"warning: the outputs cannot be listed: {problem}")
         return
     for place in sorted(files, key=files.__getitem__)[:_MAX_NAMED_FILES]:
-        hint(f"{'kept' if files[place] else 'made'} {place}")
+        hint(f"{'kept' if files[place] else 'made'} {local_name(place)}")
     if len(files) > _MAX_NAMED_FILES:
         hint(f"and {len(files) - _MAX_NAMED_FILES} more files")
 

@@ -34,7 +34,7 @@ from meshflow.sources import importer
 from meshflow.sources.project import key_in
 from meshflow.sources.script import current_folder
 from meshflow.system import lookup_watch
-from meshflow.system.node_paths import text_for_nodes
+from meshflow.system.node_paths import local_name, source_name, text_for_nodes
 from meshflow.system.output_stream import RecordedOutput
 from meshflow.system.process_group import StopSignal
 from meshflow.tasks.abort_watch import abort_watch
@@ -169,14 +169,17 @@ class NotebookTask(Step):
 
     def _take_scripts(self, scripts: tuple[str, int, tuple[str, ...]], folder: str) -> None:
         super()._take_scripts(scripts, folder)
-        project, _, keys = scripts
+        name, _, keys = scripts
+        project = local_name(name)
         key = key_in(project, os.path.normpath(Path(project, self._workspace or "", self._notebook)))
         if key in keys:
             self._submitted_notebook, self._submitted_cells = key, _code_cells(Path(folder, key))
 
     @property
     def _may_start_in_subfolder(self) -> bool:
-        is_in_project = bool(self._submitted_notebook) and self._submitted_scripts().project == current_folder()
+        is_in_project = bool(self._submitted_notebook) and self._submitted_scripts().project == source_name(
+            current_folder()
+        )
         return is_in_project and self._workspace is None
 
     @property
@@ -200,7 +203,9 @@ class NotebookTask(Step):
         if not folder:
             return
         moves_up = not self.has_files and start_folder.moves_up(text for text, _ in self._submitted_cells or ())
-        if moves_up or start_folder.is_written_for(folder, mentions, declared, self._submitted_scripts().project):
+        if moves_up or start_folder.is_written_for(
+            folder, mentions, declared, local_name(self._submitted_scripts().project)
+        ):
             self._start_folder = folder
 
     def _located_mentions(self, mentions: "Mentions") -> "Mentions":

@@ -71,5 +71,5 @@ def source_name(path: str) -> str:
 
 
 def local_name(name: str) -> str:
-    """The inverse of `source_name`, with slashes."""
-    return name[1:] if IS_WINDOWS and PureWindowsPath(name[1:]).drive else name
+    """The inverse of `source_name`."""
+    return os.path.normpath(name[1:]) if IS_WINDOWS and PureWindowsPath(name[1:]).drive else name

@@ -21,6 +21,7 @@ from meshflow.dependencies.makefiles import add_makefiles
 from meshflow.dependencies.mentions import EVERYTHING, CommandMentions, Mentions
 from meshflow.dependencies.named_files import WORD, read_large_text
 from meshflow.dependencies.scripts import _MAGIC, SUFFIXES, UNKNOWN, ScriptReader
+from meshflow.system.node_paths import local_name
 from meshflow.tasks import settings_files
 from meshflow.tasks.computed_names import ComputedNames
 from meshflow.tasks.environment_selection import EnvironmentSelector
@@ -31,7 +32,7 @@ from meshflow.tasks.value_selection import ValueUses, condensed, continued_outpu
 from meshflow.volumes.implicit_inputs import MAX_FILES
 from meshflow.volumes.keys import ALL, RESERVED, covering, fits_scratch, is_outside, is_scratch, is_tree, trees_of
 from meshflow.volumes.patterns import Pattern, escape
-from meshflow.volumes.places import folder_of
+from meshflow.volumes.places import local_folder_of
 
 if TYPE_CHECKING:
     from meshflow.tasks.step import Step
@@ -155,7 +156,8 @@ class InputSelector:
             for value in (*step._arguments, *step._keywords.values()):
                 if isinstance(value, str | PurePath):
                     found.add_path(str(value))
-        project, _, keys = step._scripts or (self._projects[0], 0, ())
+        name, _, keys = step._scripts or (self._projects[0], 0, ())
+        project = local_name(name)
         copy = self._copy_of(project)
         if function is not None and (named := [name for name in found.names if name.endswith(SUFFIXES)]):
             copy = project  # The scripts of a function are read from the volume.
@@ -206,7 +208,7 @@ class InputSelector:
     def _select(self, use: _Use, required: set[str], discarded: set[str]) -> None:
         step = use.step
         mentions = use.mentions
-        volume = folder_of(step.volume)
+        volume = local_folder_of(step.volume)
         has_project = volume is not None and self._real(volume) in self._projects
         top = volume if volume is not None and has_project else self._projects[0]
         self._add_reader(use, volume or top)

@@ -18,10 +18,11 @@ from meshflow.dependencies.scripts import SUFFIXES
 from meshflow.models.task import BaseTask
 from meshflow.sources.project import key_in
 from meshflow.sources.script import current_folder
+from meshflow.system.node_paths import source_name
 from meshflow.volumes import run_folders
 from meshflow.volumes.keys import ALL, is_outside
 from meshflow.volumes.patterns import Pattern
-from meshflow.volumes.places import folder_of
+from meshflow.volumes.places import local_folder_of
 
 if TYPE_CHECKING:
     from meshflow.tasks.step import Step
@@ -77,7 +78,8 @@ def warn_of_two_folders(folder: str, steps: Sequence["Step"], tasks: Sequence[Ba
 
 
 def _on_default_volume(folder: str, steps: Sequence["Step"]) -> list["Step"]:
-    return [step for step in steps if step.volume is None or (step.volume.name, step.volume.url) == ("project", folder)]
+    default = "project", source_name(folder)
+    return [step for step in steps if step.volume is None or (step.volume.name, step.volume.url) == default]
 
 
 def _named_files(own: Sequence["Step"], outputs: Iterable[str], arguments: Mapping[str, object]) -> Iterator[str]:
@@ -119,7 +121,7 @@ def _paths_in_rows(steps: Sequence["Step"]) -> list[str]:
     words: list[str] = []
     for step in steps:
         for sheet in step.declared_inputs if step._job_role == "builtin" else ():
-            words += WORD.findall(read_text(f"{folder_of(step.volume)}/{sheet}"))[:_MAX_SHEET_WORDS]
+            words += WORD.findall(read_text(f"{local_folder_of(step.volume)}/{sheet}"))[:_MAX_SHEET_WORDS]
         rows = [row for each in step._lists if isinstance(each, list | tuple) for row in each[:1]]
         words += [value for row in rows if type(row) is dict for value in row.values() if type(value) is str]
     return [word for word in words if "." in word and not os.path.isabs(word)]

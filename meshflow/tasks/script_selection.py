@@ -30,10 +30,11 @@ from meshflow.sources.project import key_in, project_folder, script_folder
 from meshflow.sources.script import current_folder
 from meshflow.sources.snapshot import Snapshot
 from meshflow.sources.snapshot_builder import MAX_BYTES, MAX_FILES, is_environment, with_files
+from meshflow.system.node_paths import source_name
 from meshflow.tasks.input_selection import InputSelector
 from meshflow.volumes.keys import ALL, format_keys, is_tree
 from meshflow.volumes.patterns import Pattern
-from meshflow.volumes.places import folder_of
+from meshflow.volumes.places import local_folder_of
 
 if TYPE_CHECKING:
     from meshflow.tasks.step import Step
@@ -86,7 +87,7 @@ def with_scripts(
         if keys and code.snapshot is not None and project in code.snapshot.roots:
             root = code.snapshot.roots.index(project)
             if sent := [key for key in keys if f"{root}/{key}" in code.snapshot.paths]:
-                step._take_scripts((project, root, tuple(sorted(sent))), selector.copy_of(project))
+                step._take_scripts((source_name(project), root, tuple(sorted(sent))), selector.copy_of(project))
                 if step.has_files and step._job_role == "command":
                     step._named_scripts = tuple(sorted(named.intersection(sent)))
     own = project_folder(next(iter(workflow.functions), None))
@@ -107,7 +108,9 @@ def select_stored_scripts(
     )
     for step, (folder, keys, _) in selector.select_all(tasks, steps, {}):
         if keys:
-            step._take_scripts((folder, roots.index(folder), tuple(sorted(keys))), selector.copy_of(folder))
+            step._take_scripts(
+                (source_name(folder), roots.index(folder), tuple(sorted(keys))), selector.copy_of(folder)
+            )
     InputSelector([project], selector.copy_of).select_all(steps, {}, [ALL])  # The outputs of other calls are not known.
 
 
@@ -157,7 +160,7 @@ class _Selector:
 
     def select(self, step: "Step", values: Mapping[str, object]) -> _Selection:
         """The workflow script may be in a subfolder of the project, so enclosing folders are tried too."""
-        start = self._real(folder_of(step.volume) or self._project) if step.has_files else self._current
+        start = self._real(local_folder_of(step.volume) or self._project) if step.has_files else self._current
         for project in _enclosing(self._project, [start, self._project, self._current]):
             copy = self.copy_of(project)
             reader = ScriptReader(step._start_in(project, copy) or NOWHERE, step._env, copy, project)
@@ -165,7 +168,7 @@ class _Selector:
             written = {*reader.found.outputs, *reader.found.logs}
             self.written |= reader.keys_of(written & reader.found.of_project if step.has_files else written)
             keys = set(named)
-            if reader.has_unknown_script and project in (self._project, folder_of(step.volume)):
+            if reader.has_unknown_script and project in (self._project, local_folder_of(step.volume)):
                 keys.update(key for key in self._search(copy, "") if not key.endswith(".out.ipynb"))
             for found in self._declared(step, values, project):
                 # A folder of scripts may be the data of a step. It is code if the workflow names one of the scripts.

@@ -93,7 +93,7 @@ def _subscripts(code: CodeType) -> Iterator[str]:
 
 def _is_of_project(text: str, whole: str, wiring: Wiring) -> bool:
     """Whether a sheet is read from the default volume. A sheet at `whole`, in the current folder, comes first."""
-    in_project = os.path.join(project_folder(wiring.function), text)
+    in_project = os.path.join(project_folder(wiring.function), text.replace("/", os.sep))
     is_written = any(isinstance(each, Volume) and os.path.join(each.url, text) == in_project for each in wiring.volumes)
     is_found = not os.path.exists(whole) and (is_written or os.path.exists(in_project))
     return is_plain(text) and (whole == in_project or is_found)

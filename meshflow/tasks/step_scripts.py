@@ -15,6 +15,7 @@ from typing import NamedTuple
 from meshflow.dependencies import check, states
 from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.sources import importer
+from meshflow.system.node_paths import local_name
 from meshflow.volumes.checksums import FileState
 from meshflow.volumes.file_states import size_and_checksum
 from meshflow.volumes.keys import ALL, is_tree
@@ -37,7 +38,7 @@ class StepScripts(NamedTuple):
     @property
     def folder(self) -> str:
         """The folder with the submitted versions. A dry run reads the project itself."""
-        return self.project if importer.active is None else f"{importer.active.folder}/{self.root}"
+        return local_name(self.project) if importer.active is None else f"{importer.active.folder}/{self.root}"
 
     def declared_by(self, name: str) -> dict[str, str]:
         """The keys of the scripts that a declared input includes, by their names as inputs."""

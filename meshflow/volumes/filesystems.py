@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from meshflow.system.node_paths import local_name
+from meshflow.system.node_paths import local_name, with_slashes
 from meshflow.volumes.known_hosts import USER_FILE, KnownHost
 from meshflow.volumes.local_folder import LocalFolder
 from meshflow.volumes.volume import Volume
@@ -42,7 +42,7 @@ def open_filesystem(volume: Volume) -> tuple[Any, str]:
     Raises: the exceptions of fsspec and its filesystems.
     """
     if volume.url.startswith("/") and "::" not in volume.url:
-        return LocalFolder(), local_name(volume.url).rstrip("/")
+        return LocalFolder(), with_slashes(local_name(volume.url)).rstrip("/")
     from fsspec.core import url_to_fs
 
     options = _DEFAULTS.get(volume.url.partition("://")[0], {}) | volume.resolved_options()

@@ -7,6 +7,7 @@ lie beside each other stay so.
 import os
 import posixpath
 
+from meshflow.system.node_paths import local_name
 from meshflow.system.platforms import IS_LINUX
 from meshflow.volumes.keys import BadKey, is_ordinary, is_outside, is_plain, is_tree, trees_of, validate_key
 from meshflow.volumes.volume import Volume
@@ -21,6 +22,12 @@ def folder_of(volume: Volume | None) -> str | None:
     """Its path without a slash at the end; None: it is no folder."""
     url = "" if volume is None else volume.url.removeprefix("file://")
     return url.rstrip("/") if url.startswith("/") and "::" not in url else None
+
+
+def local_folder_of(volume: Volume | None) -> str | None:
+    """The same, as this computer spells its paths."""
+    folder = folder_of(volume)
+    return folder and local_name(folder)
 
 
 def volume_for(name: str, volume: Volume | None) -> Volume | None:

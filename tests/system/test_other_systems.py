@@ -320,7 +320,7 @@ def merge(made, rows):
     return len(rows)
 
 
-@workflow
+@workflow(cache=True)
 def own():
     return merge(upper.map(find_files("raw/$s.txt")), read_rows("samples.csv"))
 """
