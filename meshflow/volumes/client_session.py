@@ -24,7 +24,7 @@ from meshflow.volumes.checksums import LARGE_BYTES
 from meshflow.volumes.errors import VolumeFailed
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.file_states import size_and_checksum
-from meshflow.volumes.folder_session import FolderSession, GuardedStorage
+from meshflow.volumes.folder_session import FolderSession, _GuardedStorage
 from meshflow.volumes.keys import ALL, RESERVED, is_outside
 from meshflow.volumes.volume import Volume
 
@@ -63,7 +63,7 @@ class KeptDrafts:
             self._paths.clear()
 
 
-class _ConfinedStorage(GuardedStorage):
+class _ConfinedStorage(_GuardedStorage):
     def _check_system(self, volume: Volume) -> None:
         """The folder is one of this computer."""
 
@@ -85,6 +85,8 @@ class _ConfinedStorage(GuardedStorage):
         name = real.removeprefix(top).partition(os.sep)[0]
         is_hidden = name.startswith(".") and name != RESERVED
         if is_hidden and top == _real(os.path.expanduser("~")):
+            if not os.path.lexists(top + name):
+                return f"{self._top}/{_NOWHERE}"
             raise VolumeFailed(f"{key!r} is not served from a home folder; give the project a folder of its own")
         return path
 
@@ -143,7 +145,8 @@ class ClientSession(FolderSession):
     def _draft_path(self, ref: FileRef) -> str:
         if _is_impossible(ref.key):
             raise VolumeFailed(f"the output {ref.key!r} cannot be saved, because Windows allows no such name")
-        self._storage._path(ref.key)  # It refuses other places.
+        if self._storage._path(ref.key).endswith(_NOWHERE):  # It refuses other places.
+            raise VolumeFailed(f"the output {ref.key!r} is not saved in a home folder; give the project its own folder")
         path = self._resumed or super()._draft_path(ref)
         if ref.size >= LARGE_BYTES:
             self._large_drafts[path] = ref.sha256

@@ -32,7 +32,7 @@ from meshflow.volumes.storage import Draft, Storage, VolumeFailed
 from meshflow.volumes.volume import Volume
 
 
-class GuardedStorage(Storage):
+class _GuardedStorage(Storage):
     """The folder, as the other end of a channel may use it."""
 
     declared: Sequence[str] = ()
@@ -55,14 +55,14 @@ class GuardedStorage(Storage):
 class FolderSession:
     """Serves the folder with this identity over a channel."""
 
-    _backend = GuardedStorage
-    _storage: GuardedStorage
+    _backend = _GuardedStorage
+    _storage: _GuardedStorage
     """That of the current request."""
 
     def __init__(self, channel: Channel, identity: FolderIdentity) -> None:
         self._channel, self._identity = channel, identity
         self._folder = os.fsdecode(identity.path)
-        self._storages: dict[tuple[str, str], GuardedStorage] = {}
+        self._storages: dict[tuple[str, str], _GuardedStorage] = {}
         self._drafts: set[str] = set()
         self._reads: dict[str, Callable[..., object]] = {
             "names_in": lambda folder: self._storage.names_in(folder),
@@ -129,7 +129,7 @@ class FolderSession:
     def _has_folder(self) -> bool:
         return sees(self._identity)
 
-    def _open(self, volume: str, access: str) -> GuardedStorage:
+    def _open(self, volume: str, access: str) -> _GuardedStorage:
         if not self._has_folder():
             raise VolumeFailed(f"the folder {self._folder!r} has gone; see that its disk is mounted")
         if (volume, access) not in self._storages:

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 
 from meshflow.ids import NodeId, RunId, workflow_of
+from meshflow.network.large_messages import LargeMessages
 from meshflow.network.problems import NobodyThere, Unreachable
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.client_messages import (
@@ -21,6 +22,8 @@ from meshflow.protocol.folders import AskFolder, FolderAnswer
 from meshflow.protocol.member import Member, Status
 from meshflow.protocol.messages import Message, RunOpen
 from meshflow.protocol.outcome_adapter import ANSWERS_TOO_LARGE
+from meshflow.protocol.stream_messages import Segment
+from meshflow.protocol.wire import decode_message
 from meshflow.session.connection.mesh import Mesh
 from meshflow.store.base import Store
 from meshflow.store.memory import MemoryStore
@@ -29,6 +32,7 @@ from meshflow.version import BUILD
 from tests.client.run_stories import OWNER, WORKER
 
 TIMEOUT_S = 5.0
+_MAX_BYTES = 1 << 30
 
 
 class FakeClock:
@@ -113,6 +117,7 @@ class FakeMesh:
         }
         self.story: deque[Callable[[], None]] = deque()
         self.links: list[FakeLink] = []
+        self._large = LargeMessages(_MAX_BYTES)
         self._watchers: dict[int, tuple[FakeLink, Watch]] = {}
 
     @property
@@ -164,6 +169,10 @@ class FakeMesh:
                 return [Draining(number)]
             case AskFolder(number=number):
                 return [FolderAnswer(number)]
+            case Segment():
+                handled = self._large.handle(node.member.id, message, self.clock.now)
+                whole = handled.whole and decode_message(handled.whole, _MAX_BYTES)
+                return [*handled.replies, *(self.answer(node, whole, link) if whole else ())]
             case RunOpen():
                 pass
             case _:

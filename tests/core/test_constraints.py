@@ -57,3 +57,9 @@ def test_a_limit_lets_every_node_run_a_job_unless_a_node_offers_its_name():
     plain, offering = node("plain", limits=("2 0 0 laser",)), node("own", limits=("2 0 0 laser",), resources="laser=1")
     assert [*match(requirements("task", read_needs("laser=1")), [plain]).nodes] == ["plain"]
     assert [*match(requirements("task", read_needs("laser=1")), [plain, offering]).nodes] == ["own"]
+
+
+def test_a_node_of_an_earlier_version_gets_no_step_with_the_folder_of_a_client():
+    constraints = Constraints("task", folders=(HostPath("ann@laptop", "/project"),))
+    nodes = [node("old", build=10), node("new", build=11)]
+    assert match(constraints, nodes) == ({"new": None}, {"old": Mismatch.FOLDER})

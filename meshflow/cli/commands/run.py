@@ -88,15 +88,10 @@ def run(
     """
     from meshflow.session.runs.part import Part
 
-    is_remote = has_connect_option()
+    is_remote = _is_remote()
     _check_options(output_file, {"slots": slots, "temporary": temporary or None, **resources} if is_remote else {})
     config, part = load_config(), Part.of(only, until, again)
-    load = partial(load_submission, workflow=workflow, pairs=[*pairs, *more])
-    load = partial(load, queue=queue, environment=environment, may_connect=is_remote)
-    if is_remote:
-        load = partial(_with_own_files, load)
-    else:
-        require_linux("`meshflow run` without --connect")
+    load = partial(_load, workflow, [*pairs, *more], queue, environment, is_remote)
     if dry_run or adopt:
         mesh = config if is_remote else None
         show_plan(load(config), part, output, adopts=adopt, is_dry=dry_run, remake=remake, trace=trace, mesh=mesh)
@@ -131,10 +126,21 @@ def run(
     ctx.exit(exit_code_for_state(state))
 
 
-def _with_own_files(load: "Callable[[Config], Submission]", config: "Config") -> "Submission":
+def _is_remote() -> bool:
+    if not has_connect_option():
+        require_linux("`meshflow run` without --connect")
+    return has_connect_option()
+
+
+def _load(
+    workflow: str, pairs: list[str], queue: str, environment: str | None, is_remote: bool, config: "Config"
+) -> "Submission":
+    submission = load_submission(config, workflow, pairs, queue=queue, environment=environment, may_connect=is_remote)
+    if not is_remote:
+        return submission
     from meshflow.packing.folder_uses import ClientFiles
 
-    return dataclasses.replace(load(config), client_files=ClientFiles.ALWAYS)
+    return dataclasses.replace(submission, client_files=ClientFiles.ALWAYS)
 
 
 def _note_other_work(
