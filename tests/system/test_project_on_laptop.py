@@ -314,3 +314,12 @@ def test_submit_and_programs_serve_a_project_that_no_host_has(project):
     assert project.run(f'python -c "{program}"') == "lab2\n"
     assert (project.folder / "report.txt").read_text() == "other\nA\nB\n"
     assert "only to runs that it waits for" in " ".join(project.run("schedule add pipeline.py @daily", 2).split())
+
+
+def test_a_step_that_opens_its_input_by_the_absolute_path_is_told_so(project):
+    project.write({"x.txt": "x"})
+    project.script("""
+read = task(lambda: (Path(__file__).parent / "x.txt").read_text(), inputs=["x.txt"], name="read")
+pipeline = workflow(lambda: read())
+""")
+    assert f"it uses the absolute path {project.path}/x.txt" in " ".join(project.run("run pipeline.py", 3).split())

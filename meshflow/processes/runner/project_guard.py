@@ -225,6 +225,9 @@ class ProjectGuard:
         with observer.paused():
             new = (os.path.relpath(path, self.project.path) for path in absolute if self._may_be_new(path))
             self._found = self._found or self.first_file([*absolute, *paths]) or next(new, "")
+        if self.project.is_on_client:  # Not even a declared input is at its absolute path, on any host.
+            in_project = (f"the absolute path {path}" for path in absolute if path.startswith(self._roots))
+            self._found = self._found or next((each for each in in_project if not each.endswith(".py")), "")
         if NO_RELATIVE_FILE.match(text) and not self.is_step:  # The project's host has the last word on the error.
             self._found = self._found or next(iter(words), _UNNAMED)
 

@@ -182,7 +182,7 @@ class _Search:
         answers = self._ask(self._candidates(), own)
         seeing = [host for host, answer in answers.items() if own and answer.is_same]
         found = {host: answer.own for host, answer in answers.items() if answer.own and not self._is_bare(answer, own)}
-        if own is not None and not seeing and self.client_files is ClientFiles.ALWAYS:
+        if own is not None and not seeing and self.client_files is ClientFiles.ALWAYS and possible_relays(self._nodes):
             return self._bind_to_client()
         if self._tied_hosts and found.keys() >= {*self._tied_hosts} and not {*self._tied_hosts} <= {*seeing}:
             return self._bind_to(self._tied_hosts[0], own) if len(self._tied_hosts) == 1 else None
@@ -193,7 +193,7 @@ class _Search:
         is_certain = answers.keys() >= {each.host for each in self._candidates()}
         is_private = own is not None and (own.is_local or not IS_LINUX)
         if is_private and is_certain and self._has_all_nodes and self._is_declared:
-            if self.client_files is ClientFiles.IF_NEEDED:
+            if self.client_files is not ClientFiles.NEVER:
                 return self._bind_to_client()
             raise self._unserved("serves only its project folder, and only to runs that it waits for")
         return None
