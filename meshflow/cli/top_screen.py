@@ -55,8 +55,10 @@ class TopScreen(App[None]):
     BINDINGS: ClassVar[list[BindingType]] = [("q", "quit", "Quit"), ("tab", "focus_next", "Runs or nodes")]
     ENABLE_COMMAND_PALETTE = False
 
-    def __init__(self, query: Callable[[], MeshStatus], delay_s: float) -> None:
+    def __init__(self, query: Callable[[], MeshStatus], delay_s: float, advise: Callable[[str], str] = str) -> None:
+        """`advise` completes a suggested command."""
         super().__init__()
+        self._advise = advise
         self._query = query
         self._delay_s = delay_s
         self._reasons: dict[str, str] = {}
@@ -107,7 +109,9 @@ class TopScreen(App[None]):
             f"mesh {status.mesh['id']}   nodes {len(nodes)}   open runs {status.mesh['open_runs']}   "
             f"waiting jobs {waiting}"
         ]
-        lines += [f"! {each['text']}      {each['fix'] or ''}".rstrip() for each in status.mesh["warnings"]]
+        lines += [
+            f"! {each['text']}      {self._advise(each['fix'] or '')}".rstrip() for each in status.mesh["warnings"]
+        ]
         lines += [
             f"calls of {each['function']}: {each['running']} running, {each['waiting']} waiting"
             for each in status.mesh.get("calls", {}).get("items", ())
@@ -138,7 +142,7 @@ class TopScreen(App[None]):
     def _explain(self) -> None:
         run = self._selected_key(self._table("runs"))
         lines = _cut(f"{run}   {self._reasons.get(run, '')}", self.size.width - _PADDING, _REASON_LINES)
-        text = "\n".join([*lines, f"meshflow explain {run[:_ID]}"]) if run else "no runs yet"
+        text = "\n".join([*lines, self._advise(f"meshflow explain {run[:_ID]}")]) if run else "no runs yet"
         self.query_one("#reason", Static).update(text)
 
     def _table(self, name: str) -> "DataTable[Text]":

@@ -38,7 +38,7 @@ def test_functions_are_refused_before_the_run_exists(mesh):
     assert mesh.run_count == 0
     *words, source = shlex.split(refused.value.hint)
     assert ".venv-3.9" in words
-    assert (Path(source) / "meshflow").is_dir() or source.startswith("meshflow==")
+    assert (Path(source) / "meshflow").is_dir()
 
 
 @pytest.mark.usefixtures("remote")

@@ -5,7 +5,7 @@ from importlib.util import find_spec
 import click
 
 from meshflow.cli.arguments import POSITIVE_TIME
-from meshflow.cli.base import command, mesh_options, open_client
+from meshflow.cli.base import command, mesh_options, open_client, with_connect
 from meshflow.errors import UsageError
 
 
@@ -28,4 +28,4 @@ def top(delay: float) -> None:
         def query() -> MeshStatus:
             return MeshStatus(queries.mesh(site, everything), queries.runs(site, everything))
 
-        TopScreen(query, delay).run()
+        TopScreen(query, delay, with_connect).run()

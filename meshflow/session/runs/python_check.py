@@ -5,6 +5,7 @@ import shlex
 import shutil
 import subprocess
 from collections.abc import Iterable
+from pathlib import Path
 from urllib.parse import urlsplit
 
 from meshflow.errors import UsageError
@@ -14,6 +15,8 @@ from meshflow.protocol.member import Member
 from meshflow.protocol.profile import profile_of
 from meshflow.system.platforms import IS_WINDOWS
 from meshflow.version import __version__
+
+_DISTRIBUTION = "meshflow-mesh"
 
 
 def check_python(name: str, dags: Iterable[DagDefinition], members: Iterable[Member]) -> None:
@@ -59,8 +62,11 @@ def _own_requirement() -> str:
     from importlib import metadata  # These take long to import.
     from urllib.request import url2pathname
 
+    checkout = Path(__file__).parents[3]
+    if (checkout / "setup.cfg").is_file():
+        return str(checkout)
     try:
-        origin = json.loads(metadata.distribution("meshflow").read_text("direct_url.json") or "{}")
+        origin = json.loads(metadata.distribution(_DISTRIBUTION).read_text("direct_url.json") or "{}")
     except metadata.PackageNotFoundError:
         origin = {}
     if "vcs_info" in origin:
@@ -68,4 +74,4 @@ def _own_requirement() -> str:
     if "url" in origin:
         url = urlsplit(origin["url"])
         return url2pathname(url.path) if url.scheme == "file" else str(origin["url"])
-    return f"meshflow=={__version__}"
+    return f"{_DISTRIBUTION}=={__version__}"
