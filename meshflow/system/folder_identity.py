@@ -72,8 +72,6 @@ def sees(identity: FolderIdentity, *, is_new: bool = False) -> bool:
     no copy has it."""
     if is_new:
         return _has_token(identity)
-    if identity.is_of_client:
-        return False
     try:
         found = os.stat(identity.path + b"/")
     except (OSError, ValueError):

@@ -282,7 +282,8 @@ def test_the_printed_command_continues_a_run_after_ctrl_c(project):
     assert (project.folder / "second.txt").read_text() == "012\n"
 
 
-@pytest.mark.parametrize("direction", ["input", pytest.param("output", marks=LONG)])
+@LONG
+@pytest.mark.parametrize("direction", ["input", "output"])
 def test_a_transfer_resumes_after_sleep(project, direction):
     content = os.urandom(SIZE_BYTES)
     if direction == "input":
@@ -313,7 +314,7 @@ def test_submit_and_programs_serve_a_project_that_no_host_has(project):
     program = f"import meshflow; print(meshflow.Client(connect='{CONNECT}').submit('pipeline.py').result())"
     assert project.run(f'python -c "{program}"') == "lab2\n"
     assert (project.folder / "report.txt").read_text() == "other\nA\nB\n"
-    assert "only to runs that it waits for" in " ".join(project.run("schedule add pipeline.py @daily", 2).split())
+    assert "only to runs that it waits for" in " ".join(project.run("schedule add '0 6 * * *' pipeline.py", 2).split())
 
 
 def test_a_step_that_opens_its_input_by_the_absolute_path_is_told_so(project):
@@ -323,3 +324,45 @@ read = task(lambda: (Path(__file__).parent / "x.txt").read_text(), inputs=["x.tx
 pipeline = workflow(lambda: read())
 """)
     assert f"it uses the absolute path {project.path}/x.txt" in " ".join(project.run("run pipeline.py", 3).split())
+
+
+CALLS = f"""
+import meshflow
+with meshflow.Client(connect="{CONNECT}") as client:
+    print(client.gather(client.map(abs, [-1, -2])))
+    for function in (lambda: os.path.exists("data/x.txt"), lambda: Path("new.txt").write_text("a")):
+        print(client.submit(function).exception())
+"""
+
+
+def test_a_call_that_uses_a_file_of_the_laptop_fails_and_names_it(project):
+    project.write({"data/x.txt": "x", "calls.py": HEAD + CALLS})
+    plain, read, written = project.run("python calls.py").splitlines()
+    assert plain == "[1, 2]"
+    assert f"it uses data/x.txt in the folder {project.path} on root@laptop" in read
+    assert "it uses new.txt in" in written
+
+
+def test_a_flow_of_flows_uses_the_files_of_the_laptop(project):
+    project.script('@workflow\ndef pipeline():\n    ShellTask("a", "cp raw out", inputs=["raw"], outputs=["out"])()')
+    project.write({"flows.yaml": "name: flows\ncomposing_flows:\n  - name: pipeline\n", "raw": "new"})
+    project.write({"raw": "old"}, project.far.server)
+    project.run("run flows.yaml")
+    assert (project.folder / "out").read_text() == "new"
+    assert os.listdir(project.on(project.far.server)) == ["raw"]
+
+
+def test_a_step_on_a_volume_of_the_lab_gets_no_outdated_copy_of_a_project_file(project):
+    text = """
+lab = Volume("lab", str(Path(__file__).parents[1] / "data"))
+copy = ShellTask("copy", "cp calibration sent", inputs=["calibration"], outputs={"sent": "sent"})
+use = ShellTask("use", "cp $c out", inputs={"c": INPUT}, outputs=["out"], volume=lab)
+pipeline = workflow(lambda: use(BEFORE))
+"""
+    project.write({"calibration": "new"})
+    project.write({"calibration": "old", "../data/raw": "raw"}, project.far.server)
+    project.script(text.replace("INPUT", "Path(__file__).parent / 'calibration'").replace("BEFORE", ""))
+    assert "the step has another volume" in " ".join(project.run("run pipeline.py", 3).split())
+    project.script(text.replace("INPUT", "'$sent'").replace("BEFORE", "copy()"))
+    project.run("run pipeline.py")
+    assert (project.on(project.far.server) / "../data/out").read_text() == "new"

@@ -12,7 +12,7 @@ import pytest
 from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.protocol.folders import BoundFolder, Ticket
 from meshflow.protocol.structs import replace
-from meshflow.system.folder_identity import MARKER, identify, is_marked, sees
+from meshflow.system.folder_identity import MARKER, identify, is_marked
 from meshflow.values.channel import Channel, ChannelBroken
 from meshflow.volumes import Volume, VolumeFailed, file_cache
 from meshflow.volumes.client_session import ClientSession, KeptDrafts
@@ -156,6 +156,5 @@ def test_the_keys_in_a_home_folder_are_not_served(laptop, tmp_path, monkeypatch)
 
 def test_only_the_token_identifies_the_folder_of_a_stored_run(laptop):
     assert is_marked(laptop.identity)
-    assert not sees(laptop.identity)
     for change in ({"token": b""}, {"marker": ""}, {"token": bytes(8)}):
         assert not is_marked(replace(laptop.identity, **change))

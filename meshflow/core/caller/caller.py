@@ -396,7 +396,9 @@ class Caller:
                 self.projects.tell(report.facts.notes)
             return
         outcome = read_outcome(report)
-        if outcome.cause is Cause.NEEDS_PROJECT:
+        if outcome.cause is Cause.NEEDS_PROJECT and (failure := self.projects.failure_for(calls[0].function, outcome)):
+            self.ended.append(CallResults(calls, reason=failure, node=sender))
+        elif outcome.cause is Cause.NEEDS_PROJECT:
             self.projects.note_returned(calls[0].function, sender, outcome)
             self._waiting.requeue(calls)
         elif not (outcome.cause is Cause.UNLOADABLE and self.hand_back(sender, calls, outcome.summary)):

@@ -2,7 +2,8 @@
 
 As for tasks (`core/owner/project_placement.py`), both are learned from returned jobs.
 
-Invariant: a batch starts in a stand-in only if its calls could move to the client's host.
+Invariant: a batch starts in a stand-in only if its calls could move to the client's host. The exception is a client
+behind ssh, whose calls fail instead.
 """
 
 from collections import Counter
@@ -24,6 +25,8 @@ _MAX_REMEMBERED = 10_000
 
 _MAX_CLOSURES = 8
 """After so many functions of one name have moved, all of that name move. Otherwise each would be tried in vain."""
+
+_MAX_DOUBTS = 8
 
 _DIRECTIVES = {start: Directives(start=start) for start in Start}
 
@@ -66,6 +69,7 @@ class ProjectCalls:
         self._move_counts: Counter[str] = Counter()
         self._needs_by_name: dict[str, ProjectNeed] = {}
         self._told: dict[tuple[Topic, str], None] = {}
+        self._doubt_count = 0
         self._members: object = None
         self._can_move: dict[Constraints, bool] = {}
 
@@ -79,6 +83,9 @@ class ProjectCalls:
         if source is None or self._dispatcher.host(node) == source.host or not (project := source.find(function)):
             return b"", NO_DIRECTIVES
         is_known = self._is_known(function)
+        if project.host.place.is_of_client:
+            may_try = not is_known and node not in self._lacking.get(project.host, ())
+            return project.encoded, _DIRECTIVES[Start.PROJECT_OR_STAND_IN if may_try else Start.NODE_FOLDER]
         need = self.need_of(function) if is_known else self._common_need(project.host)
         if need is None:
             return project.encoded, _DIRECTIVES[Start.NODE_FOLDER]
@@ -88,6 +95,27 @@ class ProjectCalls:
         may_try = not (is_known or function.at_most_once or function.here)
         return project.encoded, _DIRECTIVES[Start.PROJECT_OR_STAND_IN if may_try else Start.PROJECT]
 
+    def failure_for(self, function: Function, outcome: Outcome) -> str:
+        """The error of returned calls that no host can run, because their project is on a client behind ssh. Empty:
+        they are made again, as after a use of the host's copy, of which another process may be the cause."""
+        project = self._source.find(function) if self._source else None
+        if project is None or not project.host.place.is_of_client:
+            return ""
+        if outcome.error is not None and outcome.error.is_in_node_folder:
+            if not function.at_most_once:
+                return ""
+        elif not outcome.summary:
+            return ""
+        elif any(note.topic is Topic.PROJECT_COPY for note in outcome.notes) and not function.at_most_once:
+            self._doubt_count += 1
+            if self._doubt_count <= _MAX_DOUBTS:
+                return ""
+        self.tell(outcome.notes)
+        return (
+            f"it uses {outcome.summary or 'a relative path'} in the folder {project.host.place}, which no node sees; "
+            "pass the data as arguments and results, or use a workflow that declares its files"
+        )
+
     def note_returned(self, function: Function, node: NodeId, outcome: Outcome) -> None:
         """A node has returned calls with the cause `NEEDS_PROJECT`."""
         self.tell(outcome.notes)
@@ -96,6 +124,10 @@ class ProjectCalls:
             return
         if outcome.error is not None and outcome.error.is_in_node_folder:
             self._learn(function, None)
+            return
+        if project.host.place.is_of_client:
+            if not outcome.summary:  # The node cannot notice a use.
+                self._lacking.setdefault(project.host, {})[node] = None
             return
         need = self._common_need(project.host)
         if node not in self._lacking[project.host]:

@@ -33,6 +33,7 @@ from meshflow.protocol.outcomes import Cause, Note, Outcome, Topic
 from meshflow.protocol.project import READ_ON_IMPORT, Project
 from meshflow.sources import importer
 from meshflow.volumes import run_folders
+from meshflow.volumes.errors import MissingFile
 
 T = TypeVar("T")
 
@@ -171,6 +172,7 @@ class ProjectGuard:
         self._search_path = sys.path.copy()
         self._is_watching = True
         run_folders.check_own_disk = self._check_step
+        run_folders.check_outside_input = self._check_input if self.project.is_on_client else None
         run_folders.names_beside_project = self._parent_names
         try:
             return body()
@@ -179,8 +181,21 @@ class ProjectGuard:
             raise
         finally:
             run_folders.check_own_disk = None
+            run_folders.check_outside_input = None
             run_folders.names_beside_project = ()
             self.end()
+
+    def _check_input(self, path: str) -> None:
+        """The server of the step's volume would give its own copy."""
+        with observer.paused():
+            is_of_client = self._is_of_project(_as_event(path)) and not self._is_outside(_as_event(path))
+        if is_of_client:
+            raise MissingFile(
+                f"the input {os.path.relpath(path, self.project.path)!r} is in the project folder "
+                f"{self.project.host.place}, but the step has another volume; copy the file to an output in a step "
+                "without volume=, and pass the result of that step",
+                is_host_fault=False,
+            )
 
     def _check_step(self, used: Sequence[Dependency]) -> None:
         self._note_step(used)

@@ -143,14 +143,14 @@ class ClientLoop:
         self._lease_socket = LeaseSocket(me, self._poll, is_listening=not route.is_remote)
         self._uploads = Uploads(me)
         leases = self._lease_socket
-        self._caller = Caller(me, caller_settings, leases.name, leases, self._uploads.serialize, CallProjects())
+        projects = CallProjects(is_remote=route.is_remote)
+        self._caller = Caller(me, caller_settings, leases.name, leases, self._uploads.serialize, projects)
         self._results = HeldResults(me, self)
         self._transfers: Transfers | None = None
         self._transfers_number = 0
         """The number by which the poll reports the transfers."""
         self._transfer_messages: list[Effect] = []
-        self._is_step_due = self._is_lingering = self._is_nested = False
-        self._is_for_transfers = False
+        self._is_step_due = self._is_lingering = self._is_nested = self._is_for_transfers = False
         self._alive_at = -math.inf
         self._requests = StoreRequests(self._store_nodes, timeout_s, settings.max_message_bytes, route.busy_at)
         self._waiters = RunWaiters(self._requests)

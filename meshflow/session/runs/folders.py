@@ -13,7 +13,7 @@ import dataclasses
 import logging
 import os
 import socket
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from functools import cached_property, partial
 from pathlib import Path
 
@@ -72,17 +72,22 @@ def with_folders(
         mesh._request_status()  # Nodes may have come and gone.
     may_serve = may_serve and not (is_packed_by_task or is_task_process() or mesh.has_own_node())
     is_on_client = earlier is not None and earlier.project is not None and earlier.project.is_on_client
+    if submission.has_parts and may_serve and _code_path(submission):  # Its flows are packed on the nodes.
+        by_path.setdefault(source_name(os.path.dirname(_code_path(submission))), [])
     folders = []
     for path, uses in by_path.items():
         is_project = source_name(_code_path(submission)).startswith(f"{path}/")
         search = _Search(mesh, path, uses, origin, is_project=is_project, is_dry=is_dry)
         if may_serve and _is_in_project(path, submission):
             search.client_files = ClientFiles.ALWAYS if is_on_client else submission.client_files
+        if is_packed_by_task and path not in before:
+            _refuse_unserved(path, before.values())
         if path in before:
             folders.append(search.renewed(before[path]))
         elif folder := search.folder(is_submitter=not is_packed_by_task):
             folders.append(folder)
-    dags = {name: replace(dag, spec=replace(dag.spec, folders=(*folders,))) for name, dag in submission.dags.items()}
+    used = tuple(folder for folder in folders if by_path[folder.path])
+    dags = {name: replace(dag, spec=replace(dag.spec, folders=used)) for name, dag in submission.dags.items()}
     spec = replace(submission.spec, folders=(*folders,), origin_host=origin)
     return dataclasses.replace(submission, spec=spec, dags=dags)
 
@@ -93,6 +98,12 @@ def _code_path(submission: Submission) -> str:
     if submission.source or submitted is None:
         return submission.source
     return os.path.realpath(submitted.path) if submitted.path else os.path.join(submitted.loaded_in, "")
+
+
+def _refuse_unserved(path: str, bound: Iterable[BoundFolder]) -> None:
+    for folder in bound:
+        if folder.identity.is_of_client and path.startswith(f"{folder.path}/"):
+            raise UsageError(f"a flow of flows gets only the folder {folder}, not {path}; move the flow's script there")
 
 
 def _is_in_project(path: str, submission: Submission) -> bool:
@@ -316,7 +327,8 @@ class _Search:
     def _bind_to(self, host: str, own: FolderIdentity | None) -> BoundFolder | None:
         identity = self._identify_on(host)
         if identity is not None and own is not None and not own.is_empty:
-            _log.warning("the run uses the files in %s on %s, not those on %s", self._path, host, own.host)
+            advice = "; `meshflow run` uses yours" if self.client_files is ClientFiles.IF_NEEDED else ""
+            _log.warning("the run uses the files in %s on %s, not those on %s%s", self._path, host, own.host, advice)
         return None if identity is None else BoundFolder(identity, host)
 
     def _nodes_on(self, host: str) -> list[Member]:

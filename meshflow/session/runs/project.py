@@ -44,7 +44,7 @@ def with_project(submission: Submission, mesh: Mesh, placement: Placement, *, no
 def _on_client(submission: Submission, mesh: Mesh, folder: str) -> Project | None:
     """The project, if the run uses the files of a client (`ClientFiles`)."""
     is_served = any(each.identity.is_of_client for each in submission.spec.folders)
-    if not (is_served or submission.client_files is ClientFiles.ALWAYS) or mesh.has_own_node():
+    if not (is_served or submission.client_files is ClientFiles.ALWAYS) or submission.has_parts or mesh.has_own_node():
         return None
     project = client_project(folder, _script_folder(submission.source))
     if project is None or is_served:
