@@ -46,12 +46,26 @@ with Client(connect="ssh://lab") as client:
     assert client.submit(workflow(lambda: task(len, name="size")(data))).result() == {_SIZE_BYTES}
 """
 
+_PROJECT = """
+from meshflow import ShellTask, workflow
+
+@workflow
+def send():
+    ShellTask("size", "wc -c <data >size", inputs=["data"], outputs=["size"])()
+
+@workflow
+def fetch():
+    ShellTask("make", "head -c 100000000 /dev/urandom >made", outputs=["made"])()
+"""
+
 _COMMANDS = {
     "to the lab, scp": "scp -O data lab:copy",
     "to the lab, argument of a run": "python send.py",
+    "to the lab, input of a project": f"{_MESHFLOW} run project.py:send",
     "from the lab, scp": "scp -O lab:project/data got",
     "from the lab, result of a run": f"{_MESHFLOW} result make -O got.pkl",
     "from the lab, served file": f"{_MESHFLOW} files make --to files",
+    "from the lab, output of a project": f"{_MESHFLOW} run project.py:fetch",
 }
 
 
@@ -86,6 +100,7 @@ def _prepare(lab: Lab) -> Host:
     (project / "make.py").write_text(_MAKE)
     server.run("sh", "-c", "meshflow up --slots 2 && cd project && meshflow submit make.py --wait")
     (laptop.home / "send.py").write_text(_SEND)
+    (laptop.home / "project.py").write_text(_PROJECT)
     return laptop
 
 

@@ -345,9 +345,11 @@ def test_a_call_that_uses_a_file_of_the_laptop_fails_and_names_it(project):
 
 def test_a_flow_of_flows_uses_the_files_of_the_laptop(project):
     project.script('@workflow\ndef pipeline():\n    ShellTask("a", "cp raw out", inputs=["raw"], outputs=["out"])()')
-    project.write({"flows.yaml": "name: flows\ncomposing_flows:\n  - name: pipeline\n", "raw": "new"})
+    project.write({"flows.yaml": "name: flows\ncomposing_flows:\n  - name: pipeline\n"})
     project.write({"raw": "old"}, project.far.server)
-    project.run("run flows.yaml")
+    project.run("run flows.yaml", 3)
+    project.write({"raw": "new"})
+    project.run("retry @last")
     assert (project.folder / "out").read_text() == "new"
     assert os.listdir(project.on(project.far.server)) == ["raw"]
 

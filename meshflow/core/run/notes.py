@@ -149,7 +149,7 @@ WORDINGS = {
     ),
     Topic.CHANGED_COPY: Wording(
         "files on other hosts have changed during discarded attempts: ",
-        "the work was repeated in your folder; check whether the task or another program has written them",
+        "the work belongs in your folder; check whether the task or another program has written them",
     ),
     Topic.MISSED_FILE: Wording("steps have not got files that the project has: ", "declare them in inputs="),
     Topic.SUPPLIED_FILE: Wording(

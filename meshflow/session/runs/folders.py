@@ -72,8 +72,11 @@ def with_folders(
         mesh._request_status()  # Nodes may have come and gone.
     may_serve = may_serve and not (is_packed_by_task or is_task_process() or mesh.has_own_node())
     is_on_client = earlier is not None and earlier.project is not None and earlier.project.is_on_client
-    if submission.has_parts and may_serve and _code_path(submission):  # Its flows are packed on the nodes.
-        by_path.setdefault(source_name(os.path.dirname(_code_path(submission))), [])
+    if submission.has_parts:  # Its flows are packed on the nodes, and find the folders of a client only here.
+        of_flows = [path for path, folder in before.items() if folder.identity.is_of_client]
+        if may_serve and _code_path(submission):
+            of_flows.append(source_name(os.path.dirname(_code_path(submission))))
+        by_path = {path: [] for path in of_flows} | by_path
     folders = []
     for path, uses in by_path.items():
         is_project = source_name(_code_path(submission)).startswith(f"{path}/")
