@@ -46,26 +46,19 @@ with Client(connect="ssh://lab") as client:
     assert client.submit(workflow(lambda: task(len, name="size")(data))).result() == {_SIZE_BYTES}
 """
 
-_PROJECT = """
-from meshflow import ShellTask, workflow
-
-@workflow
-def send():
-    ShellTask("size", "wc -c <data >size", inputs=["data"], outputs=["size"])()
-
-@workflow
-def fetch():
-    ShellTask("make", "head -c 100000000 /dev/urandom >made", outputs=["made"])()
-"""
+_STEPS = {
+    "upload": '"wc -c <data >size", inputs=["data"], outputs=["size"]',
+    "download": f'"head -c {_SIZE_BYTES} /dev/urandom >made", outputs=["made"]',
+}
 
 _COMMANDS = {
     "to the lab, scp": "scp -O data lab:copy",
     "to the lab, argument of a run": "python send.py",
-    "to the lab, input of a project": f"{_MESHFLOW} run project.py:send",
+    "to the lab, input of a project": f"{_MESHFLOW} run upload.py",
     "from the lab, scp": "scp -O lab:project/data got",
     "from the lab, result of a run": f"{_MESHFLOW} result make -O got.pkl",
     "from the lab, served file": f"{_MESHFLOW} files make --to files",
-    "from the lab, output of a project": f"{_MESHFLOW} run project.py:fetch",
+    "from the lab, output of a project": f"{_MESHFLOW} run download.py",
 }
 
 
@@ -100,7 +93,9 @@ def _prepare(lab: Lab) -> Host:
     (project / "make.py").write_text(_MAKE)
     server.run("sh", "-c", "meshflow up --slots 2 && cd project && meshflow submit make.py --wait")
     (laptop.home / "send.py").write_text(_SEND)
-    (laptop.home / "project.py").write_text(_PROJECT)
+    for name, step in _STEPS.items():
+        script = f"from meshflow import *\n{name} = workflow(lambda: ShellTask('step', {step})(), name={name!r})"
+        (laptop.home / f"{name}.py").write_text(script)
     return laptop
 
 

@@ -159,7 +159,7 @@ class PlannedRetry:
         # The task of a flow finds the run of its flow if that exists, and otherwise starts the flow as a whole.
         parts = [each.start() for each in self._plan_parts()] if self._old.has_parts else []
         try:
-            with self._client._own_folders.serving(self._run, self._folders()), run_id_in_errors(self._run):
+            with run_id_in_errors(self._run), self._client._own_folders.serving(self._run, self._folders()):
                 record = perform_steps(self._client.mesh, self._retry.steps())
         except NotRetryable:
             for part in parts:
