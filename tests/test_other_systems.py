@@ -16,7 +16,6 @@ ROOT = Path(__file__).parents[1]
 
 PROGRAM = """
 import json, sys
-from pathlib import PureWindowsPath
 
 from click.testing import CliRunner
 
@@ -44,7 +43,7 @@ REFUSED = [
     *("worker start", "workflow start simple", "--connect 127.0.0.1:1 nodes"),
     *("meshflow.local()", "meshflow.Executor()", "meshflow.shared_client()", "meshflow.dry_run('simple')"),
 ]
-WORKING = {"graph simple": "put_task", "workflows": "simple", "config show": "mesh", "help run": "needs Linux"}
+WORKING = {"graph simple": "put_task", "workflows": "simple", "config show": "mesh", "help demo": "needs Linux"}
 
 
 def _answers(system: str, lines: list[str], folder: Path) -> dict[str, str]:
@@ -66,8 +65,10 @@ def test_no_command_ends_in_a_traceback(system: str, tmp_path: Path) -> None:
 
 
 def test_paths_of_the_client_and_of_the_nodes_are_not_confused(tmp_path: Path) -> None:
-    lines = ["meshflow.Volume('data', PureWindowsPath('C:/data'))", "meshflow.read_rows('D:/samples.csv')"]
+    lines = ["meshflow.read_rows('D:/samples.csv')"]
+    volume = "print(meshflow.Volume('data', 'C:/data').url, file=open('url', 'w'), flush=True)"
     load = f"meshflow.volumes.load_file(meshflow.FileRef(meshflow.Volume('v', '{tmp_path}'), 'a', 'text', 1, ''))"
-    found = _answers("win32", [*lines, load], tmp_path)
+    found = _answers("win32", [*lines, load, volume], tmp_path)
+    assert (tmp_path / "url").read_text() == "/C:/data\n"
     assert "of the nodes; copy its files with scp" in found[load]
     assert all("is a path of this computer" in found[line] for line in lines)

@@ -86,8 +86,22 @@ def _await_lock(file: IO[bytes], offset: int, timeout_s: float | None) -> None:
         time.sleep(_POLL_S)
 
 
+def _note_abandoned_runs(run: "RunHandle") -> None:
+    """A run whose command has ended waits for the folder of this client, and its steps may hold slots."""
+    with suppress(MeshflowError):
+        records = run.session.ask(ListRuns(is_open=True, workflows_only=True, limit=_MAX_RUNS))
+        assert isinstance(records, tuple)
+        for other in records:
+            is_alike = other.run != run.id and (other.user, other.folders) == (run.record.user, run.record.folders)
+            if is_alike and other.start_at is None:
+                hint(f"note: run {other.run} of this folder has not ended; to end it: meshflow cancel {other.run}")
+
+
 def note_other_run(run: "RunHandle", submission: "Submission") -> None:
     """Print a note if the mesh is running the same workflow for this folder already."""
+    if run.session._own_folders.is_needed_by(run.id):
+        _note_abandoned_runs(run)
+        return
     if not _has_receipts(submission):
         return
     with suppress(MeshflowError):  # The run was accepted, so its id must still be printed.

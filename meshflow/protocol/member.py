@@ -53,7 +53,7 @@ class PoolOffer(Struct, tag=86):
 
 
 def is_client_name(host: str) -> bool:
-    """A client that serves a folder has the name `account@host`, which no host can have."""
+    """A client that serves a folder has a name that begins with `account@host`, which no host can have."""
     return "@" in host
 
 

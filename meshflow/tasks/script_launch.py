@@ -11,7 +11,7 @@ import os
 import re
 import shlex
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, chdir, contextmanager, nullcontext
 from functools import partial
 from pathlib import Path
 
@@ -20,6 +20,8 @@ from meshflow.dependencies.observer import observer
 from meshflow.dependencies.scripts import NOWHERE, SUFFIXES, ScriptReader
 from meshflow.errors import WorkflowError
 from meshflow.protocol.dependencies import Dependency, Kind
+from meshflow.protocol.project import behind_stand_ins
+from meshflow.sources.script import current_folder
 from meshflow.system.shell_syntax import ShellText
 from meshflow.tasks.command_step import Command, CommandStep, Launch, arguments_of
 from meshflow.volumes.keys import format_keys, is_scratch, trees_of
@@ -35,7 +37,7 @@ class UsedScripts:
         self._start = step._start_in(scripts.project, scripts.folder) or NOWHERE
         self.absolute: set[str] = set()
         """The keys of the scripts that are reached through an absolute path."""
-        with observer.paused():
+        with observer.paused(), _outside_stand_in():
             reader = ScriptReader(self._start, self._env, scripts.folder, scripts.project)
             self.keys = self.relative = reader.read(commands).intersection(scripts.keys)
             if reader.found.has_absolute_paths:
@@ -64,16 +66,17 @@ class UsedScripts:
                 cwd = os.path.abspath(cwd)
             places |= {os.path.normpath(f"{cwd}/{self.from_start(key)}"): key for key in self.relative}
         observer.record_scripts({path: self._dependencies[key] for path, key in places.items()})
-        if outdated := self._outdated(places):
+        is_on_client = _stands_for_client(os.fspath(cwd))
+        if outdated := sorted(places) if is_on_client else self._outdated(places):
             with observer.paused():
-                for path in filter(os.path.exists, outdated):
+                for path in () if is_on_client else filter(os.path.exists, outdated):
                     self.scripts.warn_of_version(places[path], "this host")
-            for command in self._commands:  # The copy has links to the data beside the scripts.
+            for command in () if is_on_client else self._commands:  # The copy has links to the data beside the scripts.
                 observer.record_command(arguments_of(command), NOWHERE if self._step.has_files else str(cwd), self._env)
             for key in () if self._step.has_files else sorted(self.relative):
                 observer.record_command([f"{self.scripts.project}/{key}"], self.scripts.project, self._env)
             with self._temporary_copy() as copy:
-                with observer.paused():
+                with observer.paused(), _outside_stand_in():
                     launch = self._redirected(copy, {places[path] for path in outdated})
                 yield launch._replace(scripts=staged)
             return
@@ -142,6 +145,16 @@ class UsedScripts:
             f"task {self._step.name!r} reaches {format_keys(reached, 3)} through the absolute path {project}, where "
             f"host {os.uname().nodename} does not have the submitted version; write the path relative to this folder"
         )
+
+
+def _stands_for_client(folder: str) -> bool:
+    """A look at a script in such a stand-in would count as a use of the project, and fail the task."""
+    return folder in behind_stand_ins and behind_stand_ins[folder].is_on_client
+
+
+def _outside_stand_in() -> AbstractContextManager[None]:
+    """Readers of commands look for `./run.sh` in the current folder."""
+    return chdir("/") if behind_stand_ins and _stands_for_client(current_folder()) else nullcontext()
 
 
 def _trees(keys: Collection[str]) -> set[str]:

@@ -14,7 +14,7 @@ Invariants:
 import hashlib
 import os
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import lru_cache
 from pathlib import PurePath
 from typing import Any, NamedTuple
@@ -29,7 +29,7 @@ from meshflow.models.task_data import MultiTaskData
 from meshflow.pickling import random_streams
 from meshflow.protocol.dependencies import ABSENT, Dependency, Kind
 from meshflow.tasks.step import Step, value_label
-from meshflow.volumes import run_folders
+from meshflow.volumes import read_ahead, run_folders
 from meshflow.volumes.checksums import FileState
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.file_types import type_of_name
@@ -116,7 +116,8 @@ class StepReceipt:
         own["the list of its outputs"] = short_digest(ascii(self._outputs).encode())[:_DIGITS]
         if any(not each.seed for each in random_streams.code_streams):  # Replicates differ.
             own["its stream of random numbers"] = random_streams.identity()
-        inputs = staging.input_files(files.inputs, {} if self._stored is None else self._stored.inputs)
+        with self._shared_lookups({}):
+            inputs = staging.input_files(files.inputs, {} if self._stored is None else self._stored.inputs)
         self._withheld = staging.withheld
         self._doubtful = staging.doubtful
         self._declared_scripts = staging.declared_scripts
@@ -164,10 +165,18 @@ class StepReceipt:
             return found
         return None if self.latest is None else FoundReceipt(self.latest, damage="its outputs are of another key")
 
+    def _shared_lookups(self, outputs: Mapping[str, File]) -> AbstractContextManager[None]:
+        """For a block that only reads, and looks at these outputs."""
+        if not self.storage.is_served:
+            return nullcontext()
+        return read_ahead.together(lambda: self.storage.expect_outputs({k: each.state for k, each in outputs.items()}))
+
     def _with_outputs(self, receipt: Receipt, *, is_replaced: bool) -> FoundReceipt:
+        with self._shared_lookups(receipt.outputs):
+            return self._check_outputs(receipt, is_replaced=is_replaced)
+
+    def _check_outputs(self, receipt: Receipt, *, is_replaced: bool) -> FoundReceipt:
         outputs, replaced, absent = {}, [], dict[str, None]()
-        if self.storage.is_served:
-            self.storage.expect_outputs({key: file.state for key, file in receipt.outputs.items()})
         for key, file in receipt.outputs.items():
             state = self.storage.state(key, file.state)
             if state is file.state:
@@ -343,10 +352,12 @@ class StepReceipt:
             WorkflowError: one of them cannot be read.
         """
         edited = {}
-        for key, file in ({} if self.latest is None else self.latest.outputs).items():
-            state = self.storage.state(key, file.state)
-            if state is not None and state.sha256 != file.state.sha256 and key not in self.now.inputs:
-                edited[key] = state.sha256
+        outputs = {} if self.latest is None else self.latest.outputs
+        with self._shared_lookups(outputs):
+            for key, file in outputs.items():
+                state = self.storage.state(key, file.state)
+                if state is not None and state.sha256 != file.state.sha256 and key not in self.now.inputs:
+                    edited[key] = state.sha256
         return edited
 
     def age_warning(self, outputs: Outputs, inputs: Iterable[str]) -> str:

@@ -60,6 +60,11 @@ class Connection:
     is_served = False
     """Whether it is a folder of another host."""
 
+    @property
+    def is_of_client(self) -> bool:
+        """Whether a client serves it."""
+        return False
+
     def __init__(self, volume: Volume, access: Access = Access.FULL) -> None:
         """Raises:
         VolumeFailed: a required package is missing, the volume cannot be reached, or its folder does not exist.

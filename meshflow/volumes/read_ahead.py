@@ -104,6 +104,17 @@ def _results_of_group(function: Callable[[Item], Result], items: Sequence[Item])
 
 
 @contextmanager
+def together(expect: Callable[[], object]) -> Iterator[None]:
+    """Within this block, which only reads, the expected lookups share a round trip. `expect` notes the first ones."""
+    token = current.set(current.get() or Lookups())
+    try:
+        expect()
+        yield
+    finally:
+        current.reset(token)
+
+
+@contextmanager
 def repeatable() -> Iterator[None]:
     """The function of `each` has had no effects so far, and has none before the last lookup of this block."""
     lookups = current.get()

@@ -48,6 +48,11 @@ class ServedStorage(Storage):
         """The files of the drafts, by their keys."""
         self.ignored_links = []
 
+    @property
+    def is_of_client(self) -> bool:
+        """Whether a client serves the folder."""
+        return self._link.folder.identity.is_of_client
+
     def _call(self, method: str, *arguments: Any, transfer: Callable[[Channel], object] | None = None) -> Any:
         return self._link.call(self._request(method, *arguments), transfer)
 

@@ -587,7 +587,7 @@ class Staging:
         volume = volume_for(wanted, self._volume)
         storage = self._own_storage(f"the input {wanted!r}") if volume is None else self._storage(volume)
         storage.declare(wanted)
-        if run_folders.check_outside_input is not None and is_outside(wanted):
+        if run_folders.check_outside_input is not None and is_outside(wanted) and not storage.is_of_client:
             run_folders.check_outside_input(os.path.normpath(os.path.join(f"{storage.home_folder}/", wanted)))
         if storage.is_served and run_folders.active:
             top = storage.home_folder

@@ -178,6 +178,8 @@ UNDECLARED = {
     "data/x.txt": "return open('data/x.txt').read()",
     "figure.txt": "Path('figure.txt').write_text('a')",
     "data": "return os.system('ls data')",
+    "the list of its files": "return os.listdir()",
+    "a file that a program or compiled code opens": "return os.system('grep -r x')",
     "made.txt": "return os.path.exists('made.txt')",
 }
 
@@ -197,23 +199,27 @@ pipeline = workflow(lambda: use({name == "made.txt"} and ShellTask("make", "touc
     assert "inputs= and outputs=" in said
 
 
-def test_tasks_without_files_and_those_with_files_of_their_node_work_as_before(project):
+def test_tasks_that_use_no_data_of_the_project_work_as_before(project):
     (project.far.server.home / "of_node.txt").write_text("found")
+    project.write({"run.sh": "#!/bin/sh\necho sh", "script.py": "print('py')"})
+    (project.folder / "run.sh").chmod(0o755)
     project.script("""
+import subprocess, sys
+
 @task
 def scratch():
     Path("scratch").write_text("a")
     os.remove("scratch")
-    return "scratch"
+    return subprocess.check_output([sys.executable, "-c", "import json; print('child', end='')"], text=True)
 
-pipeline = workflow(lambda: task(lambda *all: "+".join(all))(scratch(), task(lambda: open("of_node.txt").read())()))
+@workflow
+def pipeline():
+    ShellTask("scripts", "./run.sh && python script.py")()
+    return task(lambda *all: "+".join(all))(scratch(), task(lambda: open("of_node.txt").read())())
 """)
-    assert "scratch+found" in project.run("run pipeline.py")
-    assert os.listdir(project.folder) in (
-        ["pipeline.py"],
-        ["pipeline.py", "__pycache__"],
-        ["__pycache__", "pipeline.py"],
-    )
+    said = project.run("run pipeline.py")
+    assert all(each in said for each in ("child+found", "| sh", "| py"))
+    assert not (project.folder / ".meshflow").exists()
 
 
 @pytest.mark.parametrize("name", ["../secret.txt", "link.txt"])
@@ -277,6 +283,10 @@ def test_the_printed_command_continues_a_run_after_ctrl_c(project):
         said = process.communicate(timeout=PATIENCE_S)[0]
     gate.touch()
     eventually(lambda: "no longer follows" in " ".join(project.explain().split()), "explain names the laptop")
+    project.write({"other.py": HEAD + 'other = workflow(lambda: ShellTask("a", "touch other", outputs=["other"])())'})
+    assert "cancel" in project.run("run other.py")
+    assert "no longer follows" in " ".join(project.far.server.run("meshflow", "explain", "pipeline").split())
+    assert not (project.folder / "first.txt").exists()
     (command,) = re.findall(f"meshflow --connect {CONNECT} (logs -f .*)", said)
     project.run(command)
     assert (project.folder / "second.txt").read_text() == "012\n"
@@ -368,3 +378,16 @@ pipeline = workflow(lambda: use(BEFORE))
     project.script(text.replace("INPUT", "'$sent'").replace("BEFORE", "copy()"))
     project.run("run pipeline.py")
     assert (project.on(project.far.server) / "../data/out").read_text() == "new"
+
+
+def test_a_kept_step_looks_at_many_files_in_few_round_trips(project):
+    project.write({f"raw/{number}": str(number) for number in range(100)})
+    project.script("""
+copy = ShellTask("copy", "cp raw/* copies", inputs=["raw/"], outputs=["copies/"], cache=True)
+pipeline = workflow(lambda: copy())
+""")
+    project.run("run pipeline.py")
+    project.far.line.set(SHORT_LINE)
+    with project.far.line.counted() as count:
+        assert "nothing to do" in project.run("run pipeline.py")
+    assert count.usage.round_trip_count < 100

@@ -195,7 +195,8 @@ class ClientProjectPlacement(ProjectPlacement):
             return None
         summary = (
             f"it uses {outcome.summary} in the project folder {self._host.place}, but only declared files are sent "
-            "from and to that computer; declare its files in inputs= and outputs=, and open them by relative paths"
+            "from and to that computer; declare its files in inputs= and outputs=, and open them by "
+            "relative paths, in the task and not on import"
         )
         return Outcome(Cause.NEEDS_PROJECT, summary, error=ErrorInfo(is_permanent=True))
 

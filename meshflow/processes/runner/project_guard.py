@@ -46,6 +46,7 @@ _PROGRAMS = {"subprocess.Popen": 1, "os.posix_spawn": 1, "os.exec": 1, "os.syste
 _EVENTS = frozenset(("open", "os.fork", *_READS, *_WRITES, *_MOVES, *_PROGRAMS))
 _WRITE_FLAGS = os.O_WRONLY | os.O_RDWR | os.O_CREAT
 _WORD = re.compile(r"""[^\s'"=<>()|;&,]+""")
+_PYTHON_IN_FOLDER = re.compile(r"python[\d.]*(?: -\w+)* -[cm] ")
 _MAX_LINKS = 20_000
 _POLL_S = 0.5
 _UNNAMED = "a file that a program or compiled code opens"
@@ -78,6 +79,9 @@ class ProjectGuard:
         self._listed: set[str] = set()
         self._is_watching = False
         self._has_listed = False
+        self._has_other_program = False
+        """Whether the attempt has started anything but `python -c` and `python -m`. These list their folder for their
+        imports, and get the right names. A task that cannot move must not fail for that."""
         self._event_count = 0
         self._recording = Recording()
         self._search_path: list[str] = []
@@ -106,6 +110,7 @@ class ProjectGuard:
         self.is_step = False
         self._is_watching = True
         self._has_listed = False
+        self._has_other_program = False
         self._event_count = 0
         self._recording = observer.recording
 
@@ -141,6 +146,8 @@ class ProjectGuard:
         with observer.paused():
             events = self._recording.events[self._event_count :]
             self._event_count += len(events)
+            if self.project.is_on_client and not self._has_other_program:
+                self.stand_in.forget_listing()
             in_stand_in = self.stand_in.use()
             named = next(self._project_files(events), "") if events else ""
             unnamed = "" if in_stand_in is None else self._loaded_setting() or _UNNAMED
@@ -188,7 +195,7 @@ class ProjectGuard:
     def _check_input(self, path: str) -> None:
         """The server of the step's volume would give its own copy."""
         with observer.paused():
-            is_of_client = self._is_of_project(_as_event(path)) and not self._is_outside(_as_event(path))
+            is_of_client = path.startswith(self._roots) and self._is_in_project(_as_event(path))
         if is_of_client:
             raise MissingFile(
                 f"the input {os.path.relpath(path, self.project.path)!r} is in the project folder "
@@ -370,6 +377,8 @@ class ProjectGuard:
         path = event.name
         if event.kind is Kind.CWD or not dependency_name(path).startswith("/") or path.endswith(".py"):
             return False
+        if self.project.is_on_client and path in self._recording.scripts:
+            return False
         if event.kind in (Kind.WROTE, Kind.APPENDED, Kind.LISTED):
             return True
         name = path.removeprefix(f"{self.project.path}/")
@@ -426,7 +435,9 @@ class ProjectGuard:
         if event in _PROGRAMS or event == "os.fork":
             if not self.is_step:
                 self.update_names()
-            words = _WORD.findall(_text_of(arguments[_PROGRAMS[event] :][:2])) if arguments else ()
+            command = _text_of(arguments[_PROGRAMS[event] :][:2]) if arguments else ""
+            words = _WORD.findall(command)
+            self._has_other_program |= bool(command) and not _PYTHON_IN_FOLDER.search(command)
             if possible := self._possible_path():
                 return possible
             events = self._of_program([_as_event(word) for word in words if word.startswith("/")])

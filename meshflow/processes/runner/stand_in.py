@@ -117,6 +117,13 @@ class StandIn:
         with suppress(OSError):
             _stat(self._loop)
 
+    def forget_listing(self) -> None:
+        """A listing of the stand-in itself is no use."""
+        with suppress(OSError):
+            status = _stat(self.path)
+            if status.st_atime_ns:
+                os.utime(self.path, ns=(0, status.st_mtime_ns))
+
     def forget_lookups(self) -> None:
         """Between two tasks, MeshFlow itself looks at the names."""
         if self.has_lookups():

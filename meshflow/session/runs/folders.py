@@ -44,6 +44,7 @@ from meshflow.system.users import process_user
 
 _MAX_ASKED = 32
 _DISK_S = 30.0
+_SERVER_ID_BYTES = 3
 
 _log = logging.getLogger(__name__)
 
@@ -219,12 +220,14 @@ class _Search:
         )
 
     def _bind_to_client(self) -> BoundFolder:
-        """The token lets a later command serve the folder, so a run that only reads writes one too."""
+        """The token lets a later command serve the folder, so a run that only reads writes one too. Each run gets its
+        own name for the server, because an abandoned run would otherwise wake up, and replace newer outputs."""
         if not possible_relays(self._nodes):
             raise self._unserved("cannot serve it to nodes of an earlier version")
         identity = self._identify_here(marks=not self._is_dry)
         assert identity is not None
-        return BoundFolder(replace(identity, host=process_user(), is_local=True), process_user())
+        server = f"{process_user()}#{os.urandom(_SERVER_ID_BYTES).hex()}"
+        return BoundFolder(replace(identity, host=process_user(), is_local=True), server)
 
     def is_seen(self, own: FolderIdentity) -> bool:
         """Whether a node sees this folder."""
@@ -257,7 +260,7 @@ class _Search:
         before = earlier.identity
         if before.is_of_client:
             is_here = self.client_files is not ClientFiles.NEVER and self._identify_here(marks=False) is not None
-            is_own = is_here and (process_user() == earlier.server or is_own_folder(before))
+            is_own = is_here and (process_user() == before.host or is_own_folder(before))
             return self._bind_to_client() if is_own else earlier
         if not self._nodes_on(earlier.server):
             if serving_nodes(earlier.place, self._nodes):
