@@ -168,7 +168,7 @@ active: RunFolders | None = None
 check_own_disk: Callable[[Sequence[Dependency]], None] | None = None
 """While a step runs on a host that does not see its project: raises if it must move for what it has used."""
 check_outside_input: Callable[[str], None] | None = None
-"""On such a host: raises if the step cannot get the input at this absolute path, which is outside of its volume."""
+"""For a project on a client: raises if a step cannot get the input at this absolute path outside of its volume."""
 names_beside_project: Collection[str] = ()
 """On such a host: some names in the parent of the project, which no server lists."""
 

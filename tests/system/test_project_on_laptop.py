@@ -368,12 +368,13 @@ def test_a_step_on_a_volume_of_the_lab_gets_no_outdated_copy_of_a_project_file(p
     text = """
 lab = Volume("lab", str(Path(__file__).parents[1] / "data"))
 copy = ShellTask("copy", "cp calibration sent", inputs=["calibration"], outputs={"sent": "sent"})
-use = ShellTask("use", "cp $c out", inputs={"c": INPUT}, outputs=["out"], volume=lab)
+use = ShellTask("use", "cp $c out", inputs={"c": INPUT}, outputs=["out"], volume=lab, cache=True)
 pipeline = workflow(lambda: use(BEFORE))
 """
     project.write({"calibration": "new"})
     project.write({"calibration": "old", "../data/raw": "raw"}, project.far.server)
     project.script(text.replace("INPUT", "Path(__file__).parent / 'calibration'").replace("BEFORE", ""))
+    project.run("submit pipeline.py --wait")  # It leaves a receipt for the copy.
     assert "the step has another volume" in " ".join(project.run("run pipeline.py", 3).split())
     project.script(text.replace("INPUT", "'$sent'").replace("BEFORE", "copy()"))
     project.run("run pipeline.py")

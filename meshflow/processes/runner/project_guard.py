@@ -113,6 +113,7 @@ class ProjectGuard:
         self._has_other_program = False
         self._event_count = 0
         self._recording = observer.recording
+        run_folders.check_outside_input = self._check_input if self.project.is_on_client else None
 
     def end(self) -> None:
         """The attempt has ended."""
@@ -179,7 +180,6 @@ class ProjectGuard:
         self._search_path = sys.path.copy()
         self._is_watching = True
         run_folders.check_own_disk = self._check_step
-        run_folders.check_outside_input = self._check_input if self.project.is_on_client else None
         run_folders.names_beside_project = self._parent_names
         try:
             return body()
@@ -188,7 +188,6 @@ class ProjectGuard:
             raise
         finally:
             run_folders.check_own_disk = None
-            run_folders.check_outside_input = None
             run_folders.names_beside_project = ()
             self.end()
 

@@ -70,6 +70,7 @@ class StartFolder:
         self.project_path = ""
         self.settings = {}
         states.unseen_names = frozenset()
+        run_folders.check_outside_input = None
         self._may_fall_back = not bundle.folder
         project = bundle.project
         self.project = project
