@@ -45,6 +45,7 @@ from meshflow.ids import NO_NODE, NodeId
 from meshflow.moved import stored_as
 from meshflow.protocol.member import Member
 from meshflow.session.calls.future import CallFuture
+from meshflow.session.connection.call_results import CallFailed
 from meshflow.session.connection.references import HeldResult
 from meshflow.session.connection.task_slot import is_task_process
 
@@ -149,7 +150,7 @@ class _Computation:
         if (stamps := self._stamps(key, task, data)) is not None and self._unseen.isdisjoint(stamps):
             with suppress(PickleFailed):
                 future = self._call(key, task, data, stamps)
-                future._when_made(partial(self._on_made, key, future, answer, run_here))
+                future._when_made(partial(self._on_made, key, stamps, future, answer, run_here))
                 return answer
         run_here()
         return answer
@@ -180,6 +181,7 @@ class _Computation:
     def _on_made(
         self,
         key: Any,
+        stamps: Stamps,
         future: CallFuture[Any],
         answer: Future[Any],
         run_here: Callable[[], None],
@@ -196,6 +198,11 @@ class _Computation:
             self._unseen.add(path)
             if key not in self._plan.writes:
                 self._warn(f"a node lacks {path} or has another version, so this program reads it", key_split(key))
+            run_here()
+        elif isinstance(error, CallFailed) and error._needs_project:
+            self._unseen.update(stamps)
+            if key not in self._plan.writes:
+                self._warn("no node sees the folder of this program, so this program uses its files", key_split(key))
             run_here()
         else:
             answer.set_exception(error)

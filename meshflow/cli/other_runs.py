@@ -13,13 +13,14 @@ from typing import IO, TYPE_CHECKING
 
 from meshflow.cli.base import hint
 from meshflow.errors import MeshflowError
-from meshflow.network.folder import state_path
+from meshflow.network.folder import state_folder, state_path
+from meshflow.network.private import BadFolder
 from meshflow.protocol import wire
 from meshflow.protocol.graph import Tasks, WorkflowSpec
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import GetBlob, ListRuns
 from meshflow.sources.script import current_folder
-from meshflow.system.platforms import fcntl
+from meshflow.system.platforms import IS_WINDOWS, fcntl
 from meshflow.views.references import WaitTimeout
 
 if TYPE_CHECKING:
@@ -34,14 +35,17 @@ _CONSEQUENCE = "steps that both runs need may run twice"
 
 
 @contextmanager
-def after_identical_runs(mesh: str, submission: "Submission", part: "Part", timeout_s: float | None) -> Iterator[None]:
+def after_identical_runs(
+    mesh: str, submission: "Submission", part: "Part", timeout_s: float | None, *, is_remote: bool
+) -> Iterator[None]:
     """Wait while another command runs the same tasks with the same arguments in this folder. Another run of the
-    script, such as one of a parameter sweep, only causes a note. Without file locks, nothing is noticed.
+    script, such as one of a parameter sweep, only causes a note; on a remote mesh, that is left to
+    `note_other_run`. Without file locks, nothing is noticed.
 
     Raises:
         WaitTimeout: the other command has not ended in time.
     """
-    if not _has_receipts(submission):
+    if IS_WINDOWS or not _has_receipts(submission):
         yield
         return
     from meshflow.system.file_locks import lock_folder  # `submit` does not need it.
@@ -50,12 +54,14 @@ def after_identical_runs(mesh: str, submission: "Submission", part: "Part", time
     tasks = [shape.fingerprint for dag in submission.dags.values() for shape in Tasks.of(dag.spec.tasks).shapes]
     work = _offset(script, tasks, sorted(submission.arguments.items()), part)
     with ExitStack() as opened:
-        with suppress(OSError):
+        with suppress(OSError, BadFolder):
+            if is_remote:  # No node has created it.
+                lock_folder(state_folder(mesh, os.environ)).mkdir(parents=True, exist_ok=True)
             file = opened.enter_context(open(lock_folder(state_path(mesh, os.environ)) / _LOCK_FILE, "a+b"))
             if not _try_lock(file, work):
                 hint("note: another `meshflow run` does the same work in this folder; waiting to use its results")
                 _await_lock(file, work, timeout_s)
-            if not _try_lock(file, _offset(script)):
+            if not _try_lock(file, _offset(script)) and not is_remote:
                 hint(f"note: another `meshflow run` of this workflow works in this folder; {_CONSEQUENCE}")
             fcntl.lockf(file, fcntl.LOCK_SH, 1, _offset(script))
         yield
@@ -87,7 +93,7 @@ def _await_lock(file: IO[bytes], offset: int, timeout_s: float | None) -> None:
 
 
 def _note_abandoned_runs(run: "RunHandle") -> None:
-    """A run whose command has ended waits for the folder of this client, and its steps may hold slots."""
+    """A run whose command has ended waits for the folder of this client."""
     with suppress(MeshflowError):
         records = run.session.ask(ListRuns(is_open=True, workflows_only=True, limit=_MAX_RUNS))
         assert isinstance(records, tuple)

@@ -364,7 +364,7 @@ def _without(nodes: Sequence[Node], names: Sequence[str]) -> list[Node]:
 def _of_folder(folder: str, subject: str, since: float | None) -> Reason:
     if HostPath.parse(folder).is_of_client:
         text = f"waits for the folder {folder}: that computer is asleep or offline, or no longer follows the run"
-        text += "; the run continues when it is back, or when you follow the run on that computer"
+        text += "; the run continues when it is back, or when you follow the run there with the folder in place"
         return Reason("folder_unavailable", subject, text, since, fix="meshflow logs -f")
     text = f"waits for the folder {folder}: that host has no working node, or its disk does not answer"
     text += "; start a node there, or if that host is gone for good, rebind the folder on the host that has it now"

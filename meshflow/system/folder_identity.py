@@ -111,6 +111,13 @@ def is_marked(identity: FolderIdentity) -> bool:
     return identity.marker == MARKER and len(identity.token) == _TOKEN_BYTES and _has_token(identity)
 
 
+def has_later_token(identity: FolderIdentity) -> bool:
+    """For a marked folder: whether another run was bound to it after this one."""
+    with suppress(OSError):
+        return os.path.getsize(f"{own_path(identity)}/{MARKER}") > identity.offset + _TOKEN_BYTES
+    return False
+
+
 def own_path(identity: FolderIdentity) -> str:
     """The path of a folder, as this computer spells it."""
     return local_name(os.fsdecode(identity.path))

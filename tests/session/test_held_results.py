@@ -383,10 +383,12 @@ def test_at_the_end_only_results_are_fetched_that_no_call_has_taken_and_whose_fu
     assert (untaken.held.is_asked, without_future.is_asked) == (True, False)
 
 
-def test_a_wait_has_no_time_limit_for_the_transfer(world: World) -> None:
+def test_a_time_limit_applies_to_the_transfer_unless_it_is_zero(world: World) -> None:
     future = world.make("a")
-    world.pauses = [lambda: None, lambda: world.finish_fetch("value")]
-    world.results.wait(future.held, timeout_s=-1.0)
+    world.pauses = [lambda: None, lambda: None, lambda: world.finish_fetch("value")]
+    with pytest.raises(TimeoutError, match="has not arrived"):
+        world.results.wait(future.held, timeout_s=1e-9)
+    world.results.wait(future.held, timeout_s=0.0)
     assert future.fetched == (True, "value")
 
 

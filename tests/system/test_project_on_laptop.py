@@ -275,21 +275,69 @@ def test_steps_wait_while_the_laptop_sleeps(project):
     assert (project.folder / "second.txt").read_text() == "012\n"
 
 
-def test_the_printed_command_continues_a_run_after_ctrl_c(project):
-    gate = gated(project, is_in_step=False)
+def interrupt(project, is_ready):
+    """Returns the printed command that continues the run."""
     with project.start("run pipeline.py") as process:
-        eventually(gate.with_suffix(".reached").exists, "the first task runs")
+        eventually(is_ready, "the run is under way")
         os.killpg(process.pid, signal.SIGINT)
         said = process.communicate(timeout=PATIENCE_S)[0]
+    (command,) = re.findall(f"meshflow --connect {CONNECT} (logs -f .*)", said)
+    return command
+
+
+def test_the_printed_command_continues_a_run_after_ctrl_c(project):
+    gate = gated(project, is_in_step=False)
+    command = interrupt(project, gate.with_suffix(".reached").exists)
     gate.touch()
     eventually(lambda: "no longer follows" in " ".join(project.explain().split()), "explain names the laptop")
     project.write({"other.py": HEAD + 'other = workflow(lambda: ShellTask("a", "touch other", outputs=["other"])())'})
     assert "cancel" in project.run("run other.py")
     assert "no longer follows" in " ".join(project.far.server.run("meshflow", "explain", "pipeline").split())
     assert not (project.folder / "first.txt").exists()
-    (command,) = re.findall(f"meshflow --connect {CONNECT} (logs -f .*)", said)
-    project.run(command)
+    assert "a later run has used" in project.run(command)
     assert (project.folder / "second.txt").read_text() == "012\n"
+
+
+COPIES = """
+copy = ShellTask("copy", "touch GATE.$s; until [ -e GATE ]; do sleep 0.05; done; cp raw/$s out/$s",
+                 inputs=["raw/$s"], outputs=["out/$s"], cache=True, strict=True)
+
+@workflow
+def pipeline():
+    copy.map(find_files("raw/$s"))
+"""
+
+
+def copies_behind_gate(project):
+    """They fill both slots of the server. Returns the gate, and a test for whether both have reached it."""
+    gate = project.far.server.home / f"gate-{project.folder.parent.name}"
+    project.script(COPIES.replace("GATE", str(gate)))
+    project.write({"raw/a": "old", "raw/b": "old"})
+    return gate, lambda: gate.with_suffix(".a").exists() and gate.with_suffix(".b").exists()
+
+
+def test_an_abandoned_run_holds_no_slots_and_replaces_no_newer_outputs(project):
+    gate, is_ready = copies_behind_gate(project)
+    command = interrupt(project, is_ready)
+    gate.touch()
+    project.write({"raw/a": "new"})
+    project.run("run pipeline.py")
+    with project.start(command) as process:
+        (remedy,) = re.findall(f"is not continued.*meshflow --connect {CONNECT} (cancel .*)", process.stdout.readline())
+        project.run(remedy)
+        process.communicate(timeout=PATIENCE_S)
+    assert (project.folder / "out/a").read_text() == "new"
+
+
+def test_a_run_waits_for_an_identical_one(project):
+    gate, is_ready = copies_behind_gate(project)
+    with project.start("run pipeline.py") as first:
+        eventually(is_ready, "the first run is under way")
+        with project.start("run pipeline.py") as second:
+            assert "does the same work" in second.stdout.readline()
+            gate.touch()
+            finish(first)
+            assert "nothing to do" in finish(second)
 
 
 @LONG
@@ -351,6 +399,28 @@ def test_a_call_that_uses_a_file_of_the_laptop_fails_and_names_it(project):
     assert plain == "[1, 2]"
     assert f"it uses data/x.txt in the folder {project.path} on root@laptop" in read
     assert "it uses new.txt in" in written
+
+
+DASK = f"""
+import dask.bag
+from meshflow.dask_get import get
+
+with dask.config.set(scheduler=lambda *graph, **options: get(*graph, connect="{CONNECT}", **options)):
+    lines = dask.bag.read_text("raw/*.txt").map(str.upper)
+    print(lines.compute(), dask.delayed(lambda: open("raw/b.txt").read())().compute())
+    lines.to_textfiles("out/*.txt")
+    print(dask.delayed(socket.gethostname)().compute())
+"""
+
+
+def test_dask_reads_and_writes_the_files_of_the_laptop_in_the_program(project):
+    pytest.importorskip("dask.bag")
+    project.write({"raw/a 1.txt": "a", "raw/b.txt": "b", "graph.py": HEAD + DASK})
+    project.write({"raw/a 1.txt": "x", "raw/b.txt": "y"}, project.far.server)
+    *_, values, host = [line for line in project.run("python graph.py").splitlines() if "this program" not in line]
+    assert (values, host) == ("['A', 'B'] b", "lab1")
+    assert [each.read_text() for each in sorted((project.folder / "out").iterdir())] == ["A", "B"]
+    assert os.listdir(project.on(project.far.server)) == ["raw"]
 
 
 def test_a_flow_of_flows_uses_the_files_of_the_laptop(project):

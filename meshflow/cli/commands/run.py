@@ -110,8 +110,8 @@ def run(
         from meshflow.protocol.records import State
 
         check = None if is_remote else needs_check(client, submission, part, shared)
-        if not is_remote:
-            locks.enter_context(after_identical_runs(client.config.settings.mesh.name, submission, part, timeout))
+        mesh_name = client.config.settings.mesh.name
+        locks.enter_context(after_identical_runs(mesh_name, submission, part, timeout, is_remote=is_remote))
         started = client.submit_packed(submission, keep_going=keep_going, remake=remake, trace=trace, **part._asdict())
         _note_other_work(client if is_remote else None, config, started, submission, is_kept=is_kept)
         if is_remote:

@@ -397,7 +397,7 @@ class Caller:
             return
         outcome = read_outcome(report)
         if outcome.cause is Cause.NEEDS_PROJECT and (failure := self.projects.failure_for(calls[0].function, outcome)):
-            self.ended.append(CallResults(calls, reason=failure, node=sender))
+            self.ended.append(CallResults(calls, reason=failure, node=sender, needs_project=True))
         elif outcome.cause is Cause.NEEDS_PROJECT:
             self.projects.note_returned(calls[0].function, sender, outcome)
             self._waiting.requeue(calls)

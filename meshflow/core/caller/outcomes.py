@@ -25,6 +25,8 @@ class CallResults(Struct):
     """The node that has made the calls, if it is known."""
     outcome: Outcome | None = None
     """With `reason`: how the attempt on that node has ended. None: the call must not be made again."""
+    needs_project: bool = False
+    """With `reason`: the calls use the program's folder, which no node sees."""
 
     @property
     def may_go_on(self) -> bool:

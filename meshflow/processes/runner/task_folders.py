@@ -90,7 +90,11 @@ def _await_ticket(node: NodeLink, folder: BoundFolder) -> Ticket:
     with suppress(_ServerAway):
         return _ticket(node, folder, is_starting=True)
     print(f"waiting for the folder {folder}", file=sys.stderr, flush=True)
-    return _ticket(node, folder, is_starting=False)
+    node.lend_slot(True)  # A laptop may stay away for days.
+    try:
+        return _ticket(node, folder, is_starting=False)
+    finally:
+        node.lend_slot(False)
 
 
 def _ticket(node: NodeLink, folder: BoundFolder, *, is_starting: bool) -> Ticket:

@@ -116,10 +116,10 @@ class CallFuture(CallStatus, Future[T], Generic[T]):
         return super().exception(wait_s(timeout))
 
     def result(self, timeout: Duration | None = None) -> T:
-        """The result of the call. Waits for at most `timeout` until the call has ended.
+        """The result of the call. Waits for at most `timeout` until it is here; with 0, only the call must have ended.
 
         Raises:
-            TimeoutError: the call has not ended by then.
+            TimeoutError: the result has not arrived by then.
             CancelledError: the call was cancelled.
             Any exception that the call raised.
         """

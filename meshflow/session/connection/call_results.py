@@ -34,6 +34,16 @@ _SHOWN_BYTES = 2048
 class CallFailed(UsageError):
     """A call has no result: its process died, or its node died too often."""
 
+    _needs_project = False
+    """Whether it uses the program's folder, which no node sees."""
+
+
+def failure_of(call: Call, ended: CallResults) -> CallFailed:
+    """The error of a call in a batch that has a `reason`."""
+    error = CallFailed(f"call of {call.function.name!r} failed: {ended.reason}")
+    error._needs_project = ended.needs_project
+    return error
+
 
 def settle_batch(
     ended: CallResults,

@@ -128,17 +128,22 @@ class HeldResults:
             self.loop.soon(partial(self._ask, result, then))
 
     def wait(self, result: HeldResult, timeout_s: float | None) -> None:
-        """Wait until a result has its `outcome`. The call has ended, so the time of the transfer is not limited.
+        """Wait until a result has its `outcome`. A limit of 0 does not apply to the transfer, because programs use
+        it for futures that are done.
 
         Raises:
-            TimeoutError: it was lost, and has not been made again within this time.
+            TimeoutError: it has not arrived within this time. Its transfer continues.
         """
         self.ask(result)
         began_at = time.monotonic()
         while not result.arrived.is_set():
             self.loop.pause(result)
-            if result.reference.is_lost and timeout_s is not None and time.monotonic() - began_at > timeout_s:
+            if timeout_s is None or time.monotonic() - began_at <= timeout_s or result.arrived.is_set():
+                continue
+            if result.reference.is_lost:
                 raise TimeoutError("the result was lost with its node, and is being made again")
+            if timeout_s > 0:
+                raise TimeoutError(f"the call has ended, but its result has not arrived within {timeout_s:g} s")
 
     # --- calls ---
 

@@ -63,7 +63,7 @@ from meshflow.protocol.structs import replace
 from meshflow.protocol.wire import decode_message, encode_message
 from meshflow.session.connection.call_cache import CallCache, KeyedCall
 from meshflow.session.connection.call_projects import CallProjects
-from meshflow.session.connection.call_results import CallFailed, settle, settle_batch
+from meshflow.session.connection.call_results import failure_of, settle, settle_batch
 from meshflow.session.connection.held_results import HeldResults, Remake
 from meshflow.session.connection.lease_socket import LeaseSocket
 from meshflow.session.connection.mesh import SHORT_ID
@@ -677,7 +677,7 @@ class ClientLoop:
             elif each.reason:
                 for call in each.calls:
                     if not (each.outcome and caller.retry(each.node, call, each.outcome, time.monotonic())):
-                        settle(call, False, CallFailed(f"call of {call.function.name!r} failed: {each.reason}"))
+                        settle(call, False, failure_of(call, each))
             else:
                 self._settle_batch(each)
         for found in (caller.faults.notes, caller.projects.notes):
