@@ -159,7 +159,8 @@ def test_wrong_key_blocks_all_messages_and_is_reported_at_both_ends(loopback: Lo
 def test_peer_with_only_public_mesh_key_is_refused(loopback: Loopback, client_key: MeshKey | None) -> None:
     node = loopback.node()
     with stranger(node, KEY, client_key, routing_id(_STRANGER, 1, None)) as dealer:
-        dealer.send(encode_message(Probe(1)))
+        with suppress(zmq.Again):  # After a failed handshake, the socket takes no messages.
+            dealer.send(encode_message(Probe(1)), zmq.NOBLOCK)
         loopback.run(until=lambda: node.counts.refused)
     assert node.counts.received == 0
     assert_serves(loopback, node)

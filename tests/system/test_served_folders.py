@@ -164,9 +164,21 @@ def flow():
     assert "ValueError: measured" in project.meshflow("debug", host="laptop", code=None)
 
 
-def test_data_that_only_a_client_has_is_refused(project):
-    project.write({"flow.py": PIPELINE, "raw/a.txt": "1\n"}, "laptop")
+def test_a_project_that_only_a_client_has_is_served_by_it(project):
+    flow = PIPELINE.replace("../reference", "reference")
+    project.write({"flow.py": flow, "raw/a.txt": "1\n", "reference": "r\n"}, "laptop")
     project.on("store").mkdir()
+    project.submit(host="laptop")
+    assert project.files("laptop")["table.txt"].split() == [*"1r"]
+    assert project.files("store") == {}
+
+
+def test_data_outside_of_the_project_that_only_a_client_has_is_refused(project):
+    flow = f"""
+data = Volume("data", "{project.path} data")
+flow = workflow(lambda: ShellTask("a", "cp raw out", inputs=["raw"], outputs=["out"], volume=data)())
+"""
+    project.write({"flow.py": flow, f"../{project.name} data/raw": "1"}, "laptop")
     assert "is only on this computer, which has no node" in project.submit(host="laptop", code=2)
 
 

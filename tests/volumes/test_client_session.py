@@ -31,11 +31,15 @@ class Line(Channel):
     def __init__(self, peer, key, laptop):
         super().__init__(peer, key, is_server=True)
         self.laptop = laptop
+        self.is_cut = False
 
     def _count(self, data):
+        if self.is_cut:  # The buffers of the socket may still have data.
+            raise ChannelBroken("cut")
         self.laptop.carried_bytes += len(data)
         if self.laptop.carried_bytes > self.laptop.break_at:
             self.laptop.break_at = float("inf")
+            self.is_cut = True
             self.interrupt()
             raise ChannelBroken("cut")
         return data

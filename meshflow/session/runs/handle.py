@@ -190,8 +190,8 @@ class RunHandle:
         """Follow the run from its beginning, for programs that do something else in the meantime. `mesh` is the
         connection to use; None: that of the client. Without events, the view of a large run is ready much sooner."""
         if mesh is None:
-            self._client._own_folders.resume(self._record)
             mesh = self._client.connections.dedicated()
+            self._client._own_folders.resume(self._record)
         follower = Follower(
             self.id,
             node_name=mesh.node_name,
