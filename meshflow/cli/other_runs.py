@@ -20,7 +20,7 @@ from meshflow.protocol.graph import Tasks, WorkflowSpec
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import GetBlob, ListRuns
 from meshflow.sources.script import current_folder
-from meshflow.system.platforms import IS_WINDOWS, fcntl
+from meshflow.system.platforms import IS_LINUX, fcntl
 from meshflow.views.references import WaitTimeout
 
 if TYPE_CHECKING:
@@ -45,7 +45,7 @@ def after_identical_runs(
     Raises:
         WaitTimeout: the other command has not ended in time.
     """
-    if IS_WINDOWS or not _has_receipts(submission):
+    if not IS_LINUX or not _has_receipts(submission):
         yield
         return
     from meshflow.system.file_locks import lock_folder  # `submit` does not need it.
