@@ -11,7 +11,7 @@ from typing import IO, TYPE_CHECKING, Any, NoReturn, TypeVar
 
 import click
 
-from meshflow.errors import MeshflowError
+from meshflow.errors import MeshflowError, NotRetryable
 from meshflow.rare_collection import rarely_collected
 
 if TYPE_CHECKING:
@@ -95,7 +95,7 @@ def fail(ctx: click.Context, problem: MeshflowError) -> NoReturn:
 
     code = exit_code_for_error(problem)
     sentence = hide_passwords(str(problem)) or type(problem).__name__
-    if isinstance(problem, NotFound | Ambiguous):  # Other sentences may quote the errors of tasks.
+    if isinstance(problem, NotFound | Ambiguous | NotRetryable):  # Other sentences may quote the errors of tasks.
         sentence = with_connect(sentence)
     advice = with_connect(problem.hint)
     if ctx.params.get("output") == "json":

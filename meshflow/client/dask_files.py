@@ -116,5 +116,5 @@ class _Search:
                 self.folders.add(None)
         else:
             is_plain = isinstance(part, FunctionType | ModuleType | type | bytes | str)
-            return is_plain or kind.__module__.startswith("pandas")
+            return is_plain or str(kind.__module__).startswith("pandas")
         return True

@@ -137,7 +137,7 @@ def _children(value: Any, has_code: bool) -> Iterable[object]:
         return list(islice(chain(dict.values(value), dict.keys(value)), _MAX_OBJECTS))
     if issubclass(kind, set | frozenset):
         return list(islice(value, _MAX_OBJECTS))
-    package = kind.__module__.partition(".")[0]
+    package = str(kind.__module__).partition(".")[0]  # In some types of Cython, it is a descriptor.
     if package in table_texts.PARTS:
         return table_texts.PARTS[package](value)
     if kind is SimpleNamespace or package in _SETTINGS_PACKAGES:

@@ -351,7 +351,7 @@ def _substitute(obj: Any) -> tuple[object, ...] | None:
         return obj.__name__, obj.__bound__, obj.__constraints__
     if kind.__name__ in _COMPILED_FUNCTIONS and (file := _extension_parts(obj)):
         return file[0], getattr(obj, "__name__", "")
-    if kind.__module__.startswith("numba.") and hasattr(obj, "py_func"):
+    if str(kind.__module__).startswith("numba.") and hasattr(obj, "py_func"):
         signatures = [] if getattr(obj, "_can_compile", True) else list(map(str, obj.signatures))
         return kind, obj.py_func, repr(getattr(obj, "targetoptions", "")), repr(getattr(obj, "locals", "")), signatures
     if kind.__name__ == "Tensor" and kind.__module__ == "torch":

@@ -464,7 +464,7 @@ def _dynamic_globals(function: FunctionType) -> dict[str, object]:
 
 def _is_sendable(value: object) -> bool:
     """Tasks and workflows are left out, because they would bring the whole script."""
-    return not type(value).__module__.startswith("meshflow.") and _can_be_pickled(value)
+    return not str(type(value).__module__).startswith("meshflow.") and _can_be_pickled(value)
 
 
 def _can_be_pickled(value: object) -> bool:

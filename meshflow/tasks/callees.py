@@ -82,7 +82,7 @@ def _examples_of(value: Any) -> Any:
         return getattr(value, "_example_of_class", None) if issubclass(value, BaseTask) else None
     if type(value) is FunctionType:
         return vars(value).get("_examples")
-    is_ours = any(each.__module__.startswith("meshflow.") for each in type(value).__mro__)
+    is_ours = any(str(each.__module__).startswith("meshflow.") for each in type(value).__mro__)
     return value._examples if is_ours and hasattr(type(value), "_examples") else None
 
 

@@ -196,6 +196,11 @@ def is_own(path: str) -> bool:
     return active is not None and any(each.path == path for each in active.folders) and active.link(path) is None
 
 
+def sees(path: str) -> bool:
+    """Whether an absolute path is in one of the active folders that this process sees."""
+    return any(is_own(tree[:-1]) for tree in covering(f"{path}/"))
+
+
 @contextmanager
 def using(folders: Sequence[BoundFolder], access: FolderAccess) -> Iterator[None]:
     """Within the block, these folders are `active`."""

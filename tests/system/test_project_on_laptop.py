@@ -6,6 +6,7 @@ import re
 import shlex
 import signal
 import subprocess
+import time
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -300,7 +301,7 @@ def test_the_printed_command_continues_a_run_after_ctrl_c(project):
 
 COPIES = """
 copy = ShellTask("copy", "touch GATE.$s; until [ -e GATE ]; do sleep 0.05; done; cp raw/$s out/$s",
-                 inputs=["raw/$s"], outputs=["out/$s"], cache=True, strict=True)
+                 inputs=["raw/$s"], outputs=["out/$s"], cache=True, strict=True, OPTIONS)
 
 @workflow
 def pipeline():
@@ -308,10 +309,10 @@ def pipeline():
 """
 
 
-def copies_behind_gate(project):
+def copies_behind_gate(project, options=""):
     """They fill both slots of the server. Returns the gate, and a test for whether both have reached it."""
     gate = project.far.server.home / f"gate-{project.folder.parent.name}"
-    project.script(COPIES.replace("GATE", str(gate)))
+    project.script(COPIES.replace("GATE", str(gate)).replace("OPTIONS", options))
     project.write({"raw/a": "old", "raw/b": "old"})
     return gate, lambda: gate.with_suffix(".a").exists() and gate.with_suffix(".b").exists()
 
@@ -322,6 +323,7 @@ def test_an_abandoned_run_holds_no_slots_and_replaces_no_newer_outputs(project):
     gate.touch()
     project.write({"raw/a": "new"})
     project.run("run pipeline.py")
+    assert f"meshflow --connect {CONNECT} cancel" in project.run(command.replace("logs -f", "retry"), 2)
     with project.start(command) as process:
         (remedy,) = re.findall(f"is not continued.*meshflow --connect {CONNECT} (cancel .*)", process.stdout.readline())
         project.run(remedy)
@@ -382,6 +384,27 @@ read = task(lambda: (Path(__file__).parent / "x.txt").read_text(), inputs=["x.tx
 pipeline = workflow(lambda: read())
 """)
     assert f"it uses the absolute path {project.path}/x.txt" in " ".join(project.run("run pipeline.py", 3).split())
+
+
+def test_a_script_that_computes_a_path_into_an_outdated_copy_fails_and_names_it(project):
+    project.write({"x.txt": "new", "read.py": "import os; print(open(os.environ['ROOT'] + '/x.txt').read())"})
+    project.write({"x.txt": "old"}, project.far.server)
+    project.script(f"""
+read = ShellTask("read", "python read.py >out", env={{"ROOT": "{project.path}"}}, inputs=["x.txt"], outputs=["out"])
+pipeline = workflow(lambda: read())
+""")
+    assert f"it uses the absolute path {project.path}/x.txt" in " ".join(project.run("run pipeline.py", 3).split())
+    assert not (project.folder / "out").exists()
+
+
+@LONG
+def test_waiting_for_the_laptop_does_not_count_towards_a_timeout(project):
+    gate, is_ready = copies_behind_gate(project, "timeout=15")
+    command = interrupt(project, is_ready)
+    gate.touch()
+    time.sleep(16)
+    project.run(command)
+    assert (project.folder / "out/a").read_text() == "old"
 
 
 CALLS = f"""

@@ -215,6 +215,14 @@ class ProjectGuard:
             self._changed_in_copy |= dict.fromkeys(written_paths(own))
             written = [Dependency(Kind.WROTE, path) for path in self._changed_in_copy]
             self._found = self._found or next(self._project_files([*written, *paths]), "") or self._possible_path()
+            if self.project.is_on_client and not self._found:
+                self._note_copy_of_client()
+
+    def _note_copy_of_client(self) -> None:
+        """A program may compute the path of a file in the host's copy, which then is in no record."""
+        uses = (each for each in self._copy.take() if self._is_in_project(each) and not run_folders.sees(each.name))
+        self._used_in_copy = next((f"the absolute path {each.name}" for each in uses), "")
+        self._found = self._used_in_copy
 
     def _note_search_path(self) -> None:
         """An import leaves no event if the host lacks the module."""

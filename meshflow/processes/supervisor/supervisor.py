@@ -48,6 +48,7 @@ from meshflow.protocol import wire
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.client_messages import AskVitals, StoreAnswers, Vitals
 from meshflow.protocol.dependencies import UNKNOWN
+from meshflow.protocol.folders import OPEN_FOLDER
 from meshflow.protocol.jobs import BatchJob, ChainJob, GroupJob, InstanceJob, Job, SingleJob, TaskJob
 from meshflow.protocol.messages import Completed, Finished, Output, Returned
 from meshflow.protocol.outcome_adapter import with_outcome
@@ -528,7 +529,7 @@ class Supervisor:
         assignment.timeout = self._loop.call_later(left_s, partial(self.kill, *how, with_stack=True))
 
     def _pause_timeout(self, assignment: Assignment, call: int) -> None:
-        if assignment.timeout is not None:
+        if assignment.timeout is not None and not assignment.timeout.cancelled():
             assignment.timeout.cancel()
             assignment.timeout_left_s = assignment.timeout.when() - self._loop.time()
             assignment.timeout = None
@@ -561,6 +562,8 @@ class Supervisor:
                     if action in (CALL, AWAIT_CALLS, AWAIT_SUSPENDABLE, END_CALLS, EXCLUDE_WAITS):
                         self._call_signal(process, head, call, action, arguments)
                     else:
+                        if action == OPEN_FOLDER:  # The server may be away for days.
+                            self._pause_timeout(head, call)
                         self._events.signal(head.attempt, call, action, arguments, data)
             case StoreCall(number, call, encoded):
                 request = wire.decode(TaskRequest, encoded)

@@ -94,7 +94,7 @@ class OwnFolders:
         later = self._later_run(record) if reused else None
         if later is not None:
             self._superseded.add(record.run)
-            text = "the run is not continued, because it would replace the outputs of run %s; to end it: %s cancel %s"
+            text = "the run is not continued, because it could replace the outputs of run %s; to end it: %s cancel %s"
             _log.warning(text, later, self._program, record.run)
             return
         if reused:
@@ -111,13 +111,13 @@ class OwnFolders:
         return next((own_path(each) for each in unserved if has_later_token(each)), "")
 
     def _later_run(self, record: RunRecord) -> RunId | None:
-        """A later run of the same workflow, arguments and folders that has completed."""
+        """A later run of the same workflow and folders that has completed."""
         ended = self._session.ask(
             ListRuns(is_open=False, workflow=record.workflow, workflows_only=True, limit=_MAX_RUNS)
         )
         assert isinstance(ended, tuple)
         for other in ended:
-            is_alike = (other.user, other.folders, other.arguments) == (record.user, record.folders, record.arguments)
+            is_alike = (other.user, other.folders) == (record.user, record.folders)
             if is_alike and other.created_at > record.created_at and other.state is State.COMPLETED:
                 return RunId(other.run)
         return None

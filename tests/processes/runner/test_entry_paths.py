@@ -27,3 +27,9 @@ ALL = ["a.nc", "b.nc", "c.csv"]
 )
 def test_paths(function, paths):
     assert sorted(paths_in([function], has_code=True)) == paths
+
+
+def test_a_type_whose_module_is_no_text_hides_no_path():
+    """The functions of Cython have such a type."""
+    compiled = type("compiled", (), {"__module__": property()})
+    assert paths_in([compiled(), "a.nc"]) == ["a.nc"]
