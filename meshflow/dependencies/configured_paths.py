@@ -8,12 +8,13 @@ or a later output would otherwise give each correct pipeline a note.
 """
 
 import os
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
+from pathlib import PurePath
 
 from meshflow.dependencies.named_files import NamedFiles, has_absolute_path, is_file, names_in, read_text
 from meshflow.dependencies.path_words import MAX_SETTINGS, PathWords, has_default_path, is_small, names_home, words_of
-from meshflow.dependencies.paths import dependency_name, with_parents
+from meshflow.dependencies.paths import WORKING_FOLDER, dependency_name, with_parents
 from meshflow.dependencies.recording import Recording, ScriptUse, StepPaths
 
 _MAX_CANDIDATES = 100
@@ -30,6 +31,21 @@ def record_paths(
         return
     use = ScriptUse("", tuple(scripts), tuple(inline_code), arguments=(), may_use_any_file=False)
     record_words(recording, named, words_of(use, settings, sheets=(), starts=()))
+
+
+def record_variables(recording: Recording, scripts: Sequence[str], environment: Mapping[str, str]) -> None:
+    """As `record_given_paths`, for the variables that a step sets and that its scripts name."""
+    added = {name: value for name, value in environment.items() if value[:1] == "/" and value != os.environ.get(name)}
+    named = (value for name, value in added.items() if any(name in read_text(script) for script in scripts))
+    record_given_paths(recording, named)
+
+
+def record_given_paths(recording: Recording, values: Iterable[object]) -> None:
+    """Add those of the values of a step's program that are absolute paths into the step's volume."""
+    top = recording.step_paths.top
+    paths = (os.path.normpath(value) for value in values if isinstance(value, str | PurePath))
+    in_volume = (path for path in paths if top and f"{path}/".startswith(f"{top}/") and WORKING_FOLDER not in path)
+    recording.configured_paths |= dict.fromkeys(in_volume)
 
 
 def settings_with_paths(candidates: Sequence[str]) -> list[str]:

@@ -341,7 +341,7 @@ def _record_command(recording: Recording, words: Sequence[str], folder: str, env
     is_step = WORKING_FOLDER in absolute  # A step has got the files of its scripts as inputs.
     use = None if is_step else _script_use(referenced, words, absolute)
     if use is None:
-        _record_configured_paths(recording, referenced, words)
+        _record_configured_paths(recording, referenced, words, environment)
     else:
         _record_script_use(recording, referenced, use)
     recording.add_command(referenced, absolute)
@@ -388,16 +388,19 @@ def _record_script_use(recording: Recording, referenced: NamedFiles, use: Script
         recording.possible_paths |= dict.fromkeys(narrow_to_row(referenced, use.arguments))
 
 
-def _record_configured_paths(recording: Recording, referenced: NamedFiles, words: Sequence[str]) -> None:
+def _record_configured_paths(
+    recording: Recording, referenced: NamedFiles, words: Sequence[str], environment: Any
+) -> None:
     scripts = [path for path in referenced.code if commands.is_own(path)]
     named = [path for path in referenced.paths if path.endswith(SETTINGS if scripts else CONFIGURATIONS)]
     staged = [path for path in recording.step_paths.given if path.endswith((*CONFIGURATIONS, *MAKEFILES))]
     settings = [*filter(commands.is_own, dict.fromkeys([*named, *staged]))]
     if scripts or settings:
-        from meshflow.dependencies.configured_paths import record_paths  # Few commands need it.
+        from meshflow.dependencies.configured_paths import record_paths, record_variables  # Few commands need it.
 
         inline_code = [text for word in words[1:] for text in _as_written(word) if _CODE.search(text)]
         record_paths(recording, referenced, scripts, inline_code, settings)
+        record_variables(recording, scripts, environment)
 
 
 def _as_written(word: str) -> list[str]:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Unpack
 
 from meshflow.config.texts import read_text
 from meshflow.containers.runtimes import is_path, reads_variable
+from meshflow.dependencies.configured_paths import record_given_paths
 from meshflow.dependencies.observer import observer
 from meshflow.errors import MeshflowError, ProgramExit, UsageError, WorkflowError
 from meshflow.fingerprints.reach import Reach
@@ -338,7 +339,9 @@ class NotebookTask(Step):
                 only_cells_count = observer.paused() if self._submitted_notebook else nullcontext()
                 with only_cells_count, lookup_watch.unwatched():
                     notebook = self._source_of(workspace, session)
-                self._prepare(notebook, session, self._values(variables))
+                values = self._values(variables)
+                self._prepare(notebook, session, values)
+                record_given_paths(observer.recording, [*values.values(), *self._env.values()])
                 observer.record_notebook(_code_cells(notebook) or (), str(workspace / self._start_folder))
                 try:
                     results = self._execute(session, abort_watch(signal), log)

@@ -407,3 +407,37 @@ def test_a_file_above_the_working_folder_is_named_and_removed(project):  # noqa:
 def test_the_root_folder_is_no_data():
     record = encode(Record("other", (Dependency(Kind.LISTED, "/", "home"),)))
     assert disk_notes(record, [], "home") == []
+
+
+GIVEN_PATH = """
+from pathlib import Path
+from meshflow import NotebookTask, ShellTask, workflow
+
+HERE = str(Path(__file__).parent)
+FILES = dict(inputs=["t"], outputs=["out"], queue={queue!r}, callback_init=lambda *_: note("step"))
+STEPS = dict(
+    env=ShellTask("step", "python s.py", env=dict(ROOT=HERE), **FILES),
+    params=NotebookTask("step", "n.ipynb", params=dict(root=HERE), **FILES),
+)
+flow = workflow(lambda: STEPS[{way!r}](), name="flow")
+"""
+
+
+@pytest.mark.parametrize("queue", ["task", "far"])
+@pytest.mark.parametrize("way", ["env", "params"])
+def test_a_step_that_is_given_the_path_of_the_project_moves_or_is_named(project, way, queue):  # noqa: F811
+    cell = {"cell_type": "code", "metadata": {}, "source": "open('out', 'w').write(open(root + chr(47) + 't').read())"}
+    notebook = {
+        "nbformat": 4,
+        "nbformat_minor": 4,
+        "metadata": {},
+        "cells": [cell | {"outputs": [], "execution_count": 0}],
+    }
+    files = {"s.py": f"import os; root = os.environ['ROOT']; {cell['source']}", "n.ipynb": json.dumps(notebook)}
+    for host, text in (("home", "new"), ("other", "old")):
+        project.create(GIVEN_PATH.format(way=way, queue=queue), files | {"t": text}, host=host)
+    project.submit(first_on_other=["step"])
+    if queue == "far":
+        assert f"{OWN_DISK}: inputs on other ({project.path})" in project.said
+    else:
+        assert project.files()["project/out"] == b"new"
