@@ -386,14 +386,17 @@ pipeline = workflow(lambda: read())
     assert f"it uses the absolute path {project.path}/x.txt" in " ".join(project.run("run pipeline.py", 3).split())
 
 
-def test_a_script_that_computes_a_path_into_an_outdated_copy_fails_and_names_it(project):
-    project.write({"x.txt": "new", "read.py": "import os; print(open(os.environ['ROOT'] + '/x.txt').read())"})
+@pytest.mark.parametrize(
+    ("variable", "used"), [("'ROOT'", "."), ("'root'.upper()", "the absolute path {}/x.txt")], ids=["named", "computed"]
+)
+def test_a_script_that_computes_a_path_into_an_outdated_copy_fails_and_names_it(project, variable, used):
+    project.write({"x.txt": "new", "read.py": f"import os; print(open(os.environ[{variable}] + '/x.txt').read())"})
     project.write({"x.txt": "old"}, project.far.server)
     project.script(f"""
 read = ShellTask("read", "python read.py >out", env={{"ROOT": "{project.path}"}}, inputs=["x.txt"], outputs=["out"])
 pipeline = workflow(lambda: read())
 """)
-    assert f"it uses the absolute path {project.path}/x.txt" in " ".join(project.run("run pipeline.py", 3).split())
+    assert f"it uses {used.format(project.path)} in" in " ".join(project.run("run pipeline.py", 3).split())
     assert not (project.folder / "out").exists()
 
 

@@ -166,7 +166,8 @@ class StartFolder:
         assert self.guard is not None
         has_file = self._may_fall_back and os.path.lexists(os.path.join(self.node_folder, file))
         if has_file and self.guard.project.is_on_client:  # No attempt in the project will show whether it has the file.
-            has_file = not file.startswith("..") and file.partition("/")[0] not in self.guard.stand_in.names
+            top = file.partition("/")[0]
+            has_file = top not in ("", ".", "..") and top not in self.guard.stand_in.names
         error = ErrorInfo(is_in_node_folder=True) if has_file else None
         return AttemptEnd(State.QUEUED, replace(self.guard.outcome(), error=error), b"", None)
 
