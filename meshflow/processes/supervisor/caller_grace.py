@@ -32,6 +32,8 @@ class CallerGrace:
         self._has_progressed = False
         self._first_extension = math.inf
         self._is_revoked = False
+        self._has_awaited_owner = False
+        """Whether the last period has ended without an answer to `END_CALLS`."""
 
     @property
     def may_have_missed_signal(self) -> bool:
@@ -53,7 +55,7 @@ class CallerGrace:
         self._actions.clear()
 
     def revoke(self) -> None:
-        """The attempt is killed a second time."""
+        """The attempt is killed a second time, so it gets no more time for calls."""
         self._is_revoked = True
 
     def extend(self, now: float) -> bool:
@@ -62,8 +64,10 @@ class CallerGrace:
         self._has_progressed = False
         self._first_extension = min(self._first_extension, now)
         extended_s = now - self._first_extension
-        if self._is_revoked:
-            return False
-        if is_cleaning_up:
+        had_awaited_owner = self._has_awaited_owner
+        self._has_awaited_owner = END_CALLS in self._actions.values()
+        if is_cleaning_up and not self._is_revoked:
             return extended_s < MAX_CLEANUP_S
-        return END_CALLS in self._actions.values() and extended_s < _MAX_TAKEOVER_S
+        if self._has_awaited_owner:
+            return extended_s < _MAX_TAKEOVER_S
+        return had_awaited_owner  # The answer may have come a moment ago.
