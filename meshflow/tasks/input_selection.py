@@ -27,6 +27,7 @@ from meshflow.tasks.computed_names import ComputedNames
 from meshflow.tasks.environment_selection import EnvironmentSelector
 from meshflow.tasks.linked_inputs import warn_of_copied_links
 from meshflow.tasks.module_path import missed_module, warn_of_missed_modules
+from meshflow.tasks.removed_files import warn_of_ignored_removals
 from meshflow.tasks.repository_use import uses_repository, warn_of_missing_repository
 from meshflow.tasks.value_selection import ValueUses, condensed, continued_outputs, value_uses
 from meshflow.volumes.implicit_inputs import MAX_FILES
@@ -135,6 +136,9 @@ class InputSelector:
         warn_of_missing_repository(asking_git, top)
         resolving = [use for use in uses if use.mentions.resolves_links and use.step._project_outputs is not None]
         warn_of_copied_links({use.step.name: _copied_files(use) for use in resolving}, top)
+        removing = [use for use in uses if use.mentions.removed and use.step._project_outputs is not None]
+        removed = {use.step.name: _removed_of_others(use) for use in removing}
+        warn_of_ignored_removals(removed, top, self._outputs.__contains__)
 
     def _use_of(self, step: "Step", arguments: Mapping[str, object]) -> _Use:
         values = step._known_values(arguments)
@@ -375,6 +379,19 @@ def _copied_files(use: _Use) -> set[str]:
     undeclared = {*map(escape, mentions.names), *mentions.patterns, *mentions.guesses} - {EVERYTHING}
     undeclared = {text for text in undeclared if "/bin/" not in text}  # Programs keep their links.
     return undeclared | use.inputs if use.step._copy_inputs else {*_not_covered(undeclared, use.inputs)}
+
+
+def _removed_of_others(use: _Use) -> list[str]:
+    """What it removes, without what it may create itself."""
+    mentions = use.mentions
+    made = {*mentions.written, *mentions.made_folders, *(tree[:-1] for text in use.outputs for tree in trees_of(text))}
+    paths = [path for path in mentions.removed - {"", "."} if _is_key(path) and made.isdisjoint(_with_folders(path))]
+    return _not_covered((path for path in paths if not is_scratch(path, use.step._scratch)), use.outputs)
+
+
+def _with_folders(path: str) -> list[str]:
+    """For a pattern, the path and its folders; otherwise the path alone."""
+    return [path, *(tree[:-1] for tree in trees_of(path))] if glob.has_magic(path) else [path]
 
 
 def _scratch_of_others(use: _Use, patterns: Iterable[str], others: Sequence[_Use]) -> set[str]:

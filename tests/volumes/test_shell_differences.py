@@ -1,5 +1,6 @@
 """Where the working directory of a step differs from the project, it gets the same result or the run says so."""
 
+import re
 import shutil
 import subprocess
 
@@ -208,6 +209,28 @@ def test_a_step_that_resolves_the_copy_of_a_link_is_told(top, caplog, command, o
     (top / "in/current").symlink_to("a.txt")
     packed(top, step("link", command, options))
     assert ("copy of the link in/current" in caplog.text) is is_told
+
+
+@pytest.mark.parametrize(
+    ("command", "options", "told"),
+    [
+        ("rm -f old.txt", "", "old.txt"),
+        ("gzip -c in/a.txt && rm in/a.txt", "inputs=['in/a.txt']", "in/a.txt"),
+        ("rm -r in", "", "in"),
+        ("rm -f *.txt", "", "*.txt"),
+        ("$python clean.py", "", "old.txt"),
+        ("rm out/first", "", "out/first"),
+        ("rm -f missing.txt", "", ""),
+        ("echo 1 > old.txt; rm old.txt", "", ""),
+        ("rm -f old.txt", "scratch=['*.txt']", ""),
+        ("rm -rf in; mkdir in", "", ""),
+        ("rm -f $o out/*", "", ""),
+    ],
+)
+def test_a_step_that_removes_a_file_of_the_project_is_told(top, caplog, command, options, told):
+    write(top, {"old.txt": "", "out/clean": "", "clean.py": "import os; os.remove('old.txt')"})
+    packed(top, step("first", "echo"), step("clean", command, options))
+    assert re.findall(r"'clean' removes (\S+) only in its own", caplog.text) == ([told] if told else [])
 
 
 @pytest.mark.parametrize(
