@@ -31,6 +31,7 @@ from meshflow.notebooks.parameters import with_parameters
 from meshflow.notebooks.session import Session
 from meshflow.pickling import pickler
 from meshflow.protocol.outcomes import Note, Topic
+from meshflow.protocol.project import behind_stand_ins
 from meshflow.sources import importer
 from meshflow.sources.project import key_in
 from meshflow.sources.script import current_folder
@@ -311,6 +312,7 @@ class NotebookTask(Step):
         files = self.files(data, store)
         variables = self._variables(data, store, files)
         output = self._output.render(self.name, variables)
+        self._refuse_unsent_output(output)
         if self._start_folder:
             variables = self._variables(data, store, self._from_start(files))
         scripts, env = self._use_scripts() if self._submitted_notebook else ((), {})
@@ -352,6 +354,18 @@ class NotebookTask(Step):
         for name, value in results.items():
             data[name] = value
         return Action(data)
+
+    def _refuse_unsent_output(self, output: str) -> None:
+        """Without declared files, the executed notebook would be saved in a project that no node sees."""
+        if self.has_files or os.path.isabs(os.path.join(self._workspace or "", output)) or not behind_stand_ins:
+            return
+        with observer.paused():
+            project = behind_stand_ins.get(os.getcwd())
+        if project is not None and project.is_on_client:
+            raise WorkflowError(
+                f"it saves {output} in the project folder {project.host.place}, but only declared files are sent from "
+                f"and to that computer; give it outputs={[output]!r}, and declare the other files that it uses"
+            )
 
     def _execute(self, session: Session, stop: StopSignal | None, log: BinaryIO | None) -> dict[str, Any]:
         """The results of the notebook."""

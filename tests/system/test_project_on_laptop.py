@@ -6,7 +6,6 @@ import re
 import shlex
 import signal
 import subprocess
-import time
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -301,7 +300,7 @@ def test_the_printed_command_continues_a_run_after_ctrl_c(project):
 
 COPIES = """
 copy = ShellTask("copy", "touch GATE.$s; until [ -e GATE ]; do sleep 0.05; done; cp raw/$s out/$s",
-                 inputs=["raw/$s"], outputs=["out/$s"], cache=True, strict=True, OPTIONS)
+                 inputs=["raw/$s"], outputs=["out/$s"], cache=True, strict=True)
 
 @workflow
 def pipeline():
@@ -309,10 +308,10 @@ def pipeline():
 """
 
 
-def copies_behind_gate(project, options=""):
+def copies_behind_gate(project):
     """They fill both slots of the server. Returns the gate, and a test for whether both have reached it."""
     gate = project.far.server.home / f"gate-{project.folder.parent.name}"
-    project.script(COPIES.replace("GATE", str(gate)).replace("OPTIONS", options))
+    project.script(COPIES.replace("GATE", str(gate)))
     project.write({"raw/a": "old", "raw/b": "old"})
     return gate, lambda: gate.with_suffix(".a").exists() and gate.with_suffix(".b").exists()
 
@@ -400,14 +399,17 @@ pipeline = workflow(lambda: read())
     assert not (project.folder / "out").exists()
 
 
-@LONG
-def test_waiting_for_the_laptop_does_not_count_towards_a_timeout(project):
-    gate, is_ready = copies_behind_gate(project, "timeout=15")
-    command = interrupt(project, is_ready)
-    gate.touch()
-    time.sleep(16)
-    project.run(command)
-    assert (project.folder / "out/a").read_text() == "old"
+def test_a_notebook_without_declared_files_names_the_output_to_declare(project):
+    pytest.importorskip("nbclient")
+    cell = {"cell_type": "code", "source": "slope = 2", "metadata": {}, "outputs": [], "execution_count": None}
+    project.write({"fit.ipynb": json.dumps({"nbformat": 4, "nbformat_minor": 4, "metadata": {}, "cells": [cell]})})
+    script = "from meshflow import NotebookTask\nfit = NotebookTask('fit', 'fit.ipynb', results=['slope']{})\n"
+    script += "pipeline = workflow(lambda: fit())"
+    project.script(script.format(""))
+    option, *_ = re.findall(r"give it (outputs=\[.*?\])", " ".join(project.run("run pipeline.py", 3).split()))
+    project.script(script.format(f", {option}"))
+    assert "slope" in project.run("run pipeline.py")
+    assert "slope = 2" in (project.folder / "fit.out.ipynb").read_text()
 
 
 CALLS = f"""
@@ -416,15 +418,46 @@ with meshflow.Client(connect="{CONNECT}") as client:
     print(client.gather(client.map(abs, [-1, -2])))
     for function in (lambda: os.path.exists("data/x.txt"), lambda: Path("new.txt").write_text("a")):
         print(client.submit(function).exception())
+    for path in (r"data\\x.txt", "D:/raw/x.txt"):
+        print(client.submit(os.path.exists, path).exception())
 """
 
 
 def test_a_call_that_uses_a_file_of_the_laptop_fails_and_names_it(project):
     project.write({"data/x.txt": "x", "calls.py": HEAD + CALLS})
-    plain, read, written = project.run("python calls.py").splitlines()
+    plain, read, written, with_backslash, with_drive = project.run("python calls.py").splitlines()
     assert plain == "[1, 2]"
     assert f"it uses data/x.txt in the folder {project.path} on root@laptop" in read
     assert "it uses new.txt in" in written
+    assert r"it uses data\x.txt in" in with_backslash
+    assert "it uses D:/raw/x.txt in" in with_drive
+
+
+TEMPORARY = f"""
+import glob, tempfile, meshflow
+
+def save(path):
+    os.makedirs(os.path.dirname(path))
+    Path(path).write_text("a")
+
+def use_scratch():
+    with tempfile.TemporaryDirectory() as folder:
+        save(f"{{folder}}/a/b")
+    return glob.glob("nothing/*")
+
+with meshflow.Client(connect="{CONNECT}") as client:
+    print(client.submit(use_scratch).result(), flush=True)
+    client.submit(glob.glob, "/tmp/of-laptop/*.csv").result()
+    client.submit(save, "/tmp/results/a.txt").result()
+"""
+
+
+def test_a_call_that_uses_the_temporary_folder_of_a_host_for_data_is_named(project):
+    project.write({"calls.py": HEAD + TEMPORARY})
+    scratch, missed, written = project.run("python calls.py").splitlines()
+    assert scratch == "[]"
+    assert "inputs on lab1 (/tmp/of-laptop)" in missed
+    assert "outputs on lab1 (/tmp/results/a.txt)" in written
 
 
 DASK = f"""

@@ -7,8 +7,10 @@ import tempfile
 from collections.abc import Iterable
 from functools import lru_cache
 
+from meshflow.dependencies import states
 from meshflow.dependencies.paths import dependency_name
 from meshflow.protocol.dependencies import ABSENT, FOLDER, Dependency, Kind, decode
+from meshflow.protocol.member import is_client_name
 from meshflow.protocol.outcomes import Note, Topic
 from meshflow.system import file_systems
 from meshflow.volumes import run_folders
@@ -18,6 +20,8 @@ _MAX_NAMED = 3
 
 _OF_SYSTEM = ("/usr", "/opt", "/var", "/run", "/snap", "/nix", "/tmp")
 _MIXED = ("/opt", "/tmp")
+_TEMPORARY = ("/tmp", "/var/tmp", "/var/folders")
+"""Those of Linux and macOS."""
 _DOWNLOADS = ("nltk_data", "scikit_learn_data", "tensorflow_datasets", "seaborn-data", "mne_data", "cmdstan")
 """Packages fill these folders in a home folder by themselves."""
 _LIBRARIES = ("R", "perl5", "snap", "miniconda3", "anaconda3", "miniforge3", "micromamba")
@@ -29,7 +33,7 @@ _COMMON = (*_OF_SYSTEM, "/var/tmp", "/dev/shm", "/home", "/mnt", "/media", "/srv
 """A project in one of these folders has nothing to do with the other names there."""
 _MODULE_FOLDERS = tuple(sys.path)
 """Those of the node. A folder that a task adds later is the user's."""
-_DATA_DISKS = ("data", "scratch", "work", "project", "projects", "nfs", "gpfs", "lustre")
+_DATA_DISKS = ("data", "scratch", "work", "project", "projects", "nfs", "gpfs", "lustre", "Users", "Volumes")
 """A missing path may be a mere word, such as `/b/d` for `sed`. It counts if it begins with one of these folders, or
 with one that this host has."""
 
@@ -103,7 +107,11 @@ def disk_notes(record: bytes, folders: Iterable[str], submitter: str) -> list[No
     starts = tuple([f"{each}/" for each in folders])
     home = _home()
     outside = (each for each in _used_paths(record) if not f"{each.name}/".startswith(starts) and _matters(each))
-    return _notes(Topic.OWN_DISK, host, (each for each in outside if _is_own(each.name, home) or _is_stray(each)))
+
+    def is_data(used: Dependency) -> bool:
+        return _is_own(used.name, home) or _is_stray(used) or (is_client_name(submitter) and _is_temporary_data(used))
+
+    return _notes(Topic.OWN_DISK, host, filter(is_data, outside))
 
 
 def configured_notes(paths: Iterable[str], folders: Iterable[str], *, sees_project: bool) -> list[Note]:
@@ -131,6 +139,16 @@ def _is_stray(used: Dependency) -> bool:
     """Whether it is a file that the task has read in a folder where people also keep data, such as weights."""
     top = next((each for each in _MIXED if used.name.startswith(f"{each}/")), "")
     return bool(top) and used.kind is Kind.READ and used.state != ABSENT and is_own_data(used.name, top)
+
+
+def _is_temporary_data(used: Dependency) -> bool:
+    """Whether the task has left a file in a temporary folder, or has listed one that this host lacks."""
+    top = next((each for each in _TEMPORARY if used.name.startswith(f"{each}/")), "")
+    if not top or used.name.startswith(tuple(states.stand_ins)):
+        return False
+    is_left = used.kind in (Kind.WROTE, Kind.APPENDED) and used.state != ABSENT
+    is_missed = used.kind is Kind.LISTED and not posix.access(used.name, os.F_OK)
+    return (is_left or is_missed) and is_own_data(used.name, top)
 
 
 def _used_paths(record: bytes) -> Iterable[Dependency]:

@@ -14,6 +14,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
+from pathlib import PureWindowsPath
 from types import FrameType
 from typing import Any, TypeVar
 
@@ -320,13 +321,19 @@ class ProjectGuard:
                     yield "the list of its files"
             elif each.name.startswith(start):
                 name = each.name.removeprefix(start)
-                if name not in READ_ON_IMPORT and self._has_name(name):
+                if (name not in READ_ON_IMPORT and self._has_name(name)) or self._is_path_of_windows(name):
                     yield name
             elif each.name.startswith(above):
                 if each.name.removeprefix(above).partition("/")[0] in self._parent_names:
                     yield os.path.relpath(each.name, self.stand_in.path)
             elif self._is_of_project(each):
                 yield each.name if each.name == self.project.path else os.path.relpath(each.name, self.project.path)
+
+    def _is_path_of_windows(self, name: str) -> bool:
+        """Whether a name in the stand-in means a file of the client on Windows."""
+        path = PureWindowsPath(name)
+        has_own_name = "\\" in name and path.parts[0] in ("..", *self.stand_in.names)
+        return self.project.is_on_client and (path.is_absolute() or has_own_name)
 
     def _is_of_project(self, event: Dependency) -> bool:
         """Whether an absolute path is in or beside the project."""

@@ -19,7 +19,9 @@ def notes_of(*used, host="other"):
     return [note.detail for note in own_files.disk_notes(encode(Record(host, used)), ["/data/project"], "home")]
 
 
-@pytest.mark.parametrize("path", ["data/x.csv", "x.csv", "/data/x.csv", "/scratch/run/x.h5"])
+@pytest.mark.parametrize(
+    "path", ["data/x.csv", "x.csv", "/data/x.csv", "/scratch/run/x.h5", "/Users/me/x", "/Volumes/disk/x"]
+)
 def test_data_is_named(home, path):
     assert notes_of(Dependency(Kind.EXISTS, str(home / path), ABSENT)) == [f"inputs on other ({home / path})"]
 
@@ -39,6 +41,18 @@ def test_programs_settings_caches_and_the_project_are_not(home, path):
 def test_in_temporary_and_optional_folders_only_what_was_read_is_data(home, path):
     assert notes_of(Dependency(Kind.READ, path, "digest")) == [f"inputs on other ({path})"]
     assert not notes_of(Dependency(Kind.WROTE, path, "digest"), Dependency(Kind.EXISTS, path, ABSENT))
+
+
+@pytest.mark.parametrize("folder", ["/tmp/of-laptop", "/var/tmp/of-laptop", "/var/folders/x/T/tmpab"])
+def test_a_client_is_told_of_temporary_folders_that_the_host_lacks_or_fills(home, folder):
+    def of_client(*used):
+        record = encode(Record("lab", used))
+        return [note.detail for note in own_files.disk_notes(record, ["/data/project"], "me@laptop")]
+
+    assert of_client(Dependency(Kind.LISTED, folder, "")) == [f"inputs on lab ({folder})"]
+    assert of_client(Dependency(Kind.WROTE, f"{folder}/a", "digest")) == [f"outputs on lab ({folder}/a)"]
+    assert not of_client(Dependency(Kind.WROTE, f"{folder}/a", ABSENT))
+    assert not of_client(Dependency(Kind.WROTE, f"{folder}/cache/a", "digest"))
 
 
 def test_words_and_folders_are_not(home):

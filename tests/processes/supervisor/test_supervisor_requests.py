@@ -11,6 +11,7 @@ from meshflow.models.task_data import MultiTaskData, TaskData
 from meshflow.packing import datasets
 from meshflow.protocol import wire
 from meshflow.protocol.attempts import Attempt
+from meshflow.protocol.folders import OPEN_FOLDER
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import ExtendField, GetField, Pickled, Refused, SetFields
 from meshflow.protocol.task_calls import CALL, AwaitCleanups
@@ -81,6 +82,22 @@ def test_the_timeout_of_a_caller_ends_when_it_only_awaits_the_cleanup_of_its_cal
     assert bench.supervisor._jobs[attempt].timeout.cancelled()
     bench.supervisor.answer(attempt, signal.call, b"")
     assert bench.end(attempt).state is State.COMPLETED
+
+
+def test_the_wait_for_a_folder_does_not_count_towards_the_timeout(bench: SupervisorBench) -> None:
+    def needs_folder(_data: Given, _store: Given, signal: Given, _context: Given) -> None:
+        signal._client.ask_owner(OPEN_FOLDER, b"")
+        signal.join_dags()
+
+    attempt = bench.start(needs_folder, timeout_s=600)
+    waiting = asked(bench, attempt)
+    assignment = bench.supervisor._jobs[attempt]
+    assert assignment.timeout is None
+
+    bench.supervisor.answer(attempt, waiting.call, b"")
+    asked(bench, attempt)
+    assert not assignment.timeout.cancelled()
+    assert 0 < assignment.timeout_left_s <= 600
 
 
 def test_join_dags_waits_for_its_answer(bench: SupervisorBench) -> None:
