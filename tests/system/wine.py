@@ -15,7 +15,6 @@ import zipfile
 from collections.abc import Iterator
 from configparser import ConfigParser
 from contextlib import contextmanager, suppress
-from importlib.resources import files
 from pathlib import Path
 
 from tests.system.sshd import Host
@@ -64,10 +63,13 @@ def windows_python(folder: Path, host: Host) -> Iterator[list[str]]:
         "WINEDEBUG=-all",
         f"WINEPATH=Z:{folder};Z:{folder}/python/Library/bin",
     ]
+    if not (folder / "prefix").exists():  # The first start prints messages.
+        subprocess.run([*wine, "wine", "wineboot"], check=True)
+        subprocess.run([*wine, "wineserver", "-w"], check=True)
     with socket.create_server(("127.0.0.1", 0)) as listener:
         with zipfile.ZipFile(archive := io.BytesIO(), "w") as program:
             program.writestr("__main__.py", _SSH.format(port=listener.getsockname()[1], secret=secret))
-        launcher = (files("pip._vendor.distlib") / "t64.exe").read_bytes()
+        launcher = next(python.parent.rglob("distlib/t64.exe")).read_bytes()  # Debian's pip lacks it.
         (folder / "ssh.exe").write_bytes(launcher + f"#!Z:{python} -IS\n".encode() + archive.getvalue())
         (thread := threading.Thread(target=_serve, args=(listener, secret, host))).start()
         try:
