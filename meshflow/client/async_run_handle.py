@@ -164,6 +164,7 @@ class AsyncRunHandle(AsyncWrapper[RunHandle]):
                 if self._client not in _checking_queues:
                     _checking_queues.add(self._client)
                     try:
+                        await self._perform(self._blocking._serve_own_folders)
                         await self._perform(monitor.check)
                     finally:
                         _checking_queues.discard(self._client)

@@ -298,6 +298,26 @@ def test_the_printed_command_continues_a_run_after_ctrl_c(project):
     assert (project.folder / "second.txt").read_text() == "012\n"
 
 
+AWAITING = f"""
+import asyncio, sys, meshflow
+
+async def main():
+    async with meshflow.AsyncClient(connect="{CONNECT}") as client:
+        await (await client.run(sys.argv[1])).wait()
+
+asyncio.run(main())
+"""
+
+
+def test_a_program_that_awaits_a_run_continues_it(project):
+    gate = gated(project, is_in_step=False)
+    project.write({"awaiting.py": AWAITING})
+    run = interrupt(project, gate.with_suffix(".reached").exists).split()[-1]
+    gate.touch()
+    project.run(f"python awaiting.py {run}")
+    assert (project.folder / "second.txt").read_text() == "012\n"
+
+
 COPIES = """
 copy = ShellTask("copy", "touch GATE.$s; until [ -e GATE ]; do sleep 0.05; done; cp raw/$s out/$s",
                  inputs=["raw/$s"], outputs=["out/$s"], cache=True, strict=True)

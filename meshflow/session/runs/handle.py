@@ -191,7 +191,7 @@ class RunHandle:
         connection to use; None: that of the client. Without events, the view of a large run is ready much sooner."""
         if mesh is None:
             mesh = self._client.connections.dedicated()
-            self._client._own_folders.resume(self._record)
+            self._serve_own_folders()
         follower = Follower(
             self.id,
             node_name=mesh.node_name,
@@ -229,8 +229,12 @@ class RunHandle:
         """
         return self._wait(wait_s(timeout, timeout_s))
 
-    def _wait(self, timeout_s: float | None, on_pending: OnPending | None = None) -> State:
+    def _serve_own_folders(self) -> None:
+        """Whoever follows a run serves the folders that it needs from this computer."""
         self._client._own_folders.resume(self._record)
+
+    def _wait(self, timeout_s: float | None, on_pending: OnPending | None = None) -> State:
+        self._serve_own_folders()
         monitor = QueueMonitor(self._client.mesh, self.id)
         ended = self._client.connections.wait_in_loop(self.id, on_pending)
         if ended is None:
