@@ -3,6 +3,7 @@
 The result of a step names the files that it has made on volumes.
 """
 
+import math
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
@@ -175,21 +176,23 @@ def available_results(
     *,
     request_save: RequestSave | None = None,
     fetch: "Fetch | None" = None,
+    max_bytes: float = math.inf,
 ) -> dict[str, Pickle]:
     """What `result_readers` read, without the results that no longer exist."""
     found: dict[str, Pickle] = {}
     with suppress(NotFound):
-        for name, read in result_readers(ask, view, dag, names).items():
+        for name, read in result_readers(ask, view, dag, names, max_bytes).items():
             with suppress(NotFound):
                 found[name] = read(request_save, fetch)
     return found
 
 
 def result_readers(
-    ask: Ask, view: RunView, dag: str, names: Collection[str] | None = None
+    ask: Ask, view: RunView, dag: str, names: Collection[str] | None = None, max_bytes: float = math.inf
 ) -> dict[str, Callable[[RequestSave | None, "Fetch | None"], Pickle]]:
     """By task name, a function that reads the pickled result of each completed task in the dag run with this name.
-    `names`: only these tasks; None: all. It and the functions raise NotFound for what was removed."""
+    `names`: only these tasks; None: all. Results above `max_bytes` are left out. It and the functions raise NotFound
+    for what was removed."""
     if dag not in view.dags:
         return {}
     run, tasks = view.dags[dag].run, view.dags[dag].tasks
@@ -202,6 +205,7 @@ def result_readers(
     return {
         tasks[place].name: partial(pickle_of, ask, run, ends[place], f"task {tasks[place].name!r} of {dag}")
         for place in places
+        if ends[place].value.size_bytes <= max_bytes
     }
 
 

@@ -1,5 +1,6 @@
 """What the tasks of a run have returned, as values to show or to save. This unpickles the data of users."""
 
+import math
 import os
 import re
 import sys
@@ -33,6 +34,9 @@ if TYPE_CHECKING:
     from meshflow.views.run import DagView, RunView, TaskView
 
 _MAX_EMPTY_BYTES = 1024
+
+_MAX_PASSING_BYTES = 1024 * 1024
+"""Up to this size, the result of a task without files is searched for the files of earlier steps."""
 
 
 def split_task(task: str) -> tuple[str | None, str]:
@@ -229,12 +233,13 @@ def _final_files_of(run: RunHandle, view: "RunView", dag: "DagView") -> Iterator
     last = _final_tasks(dag)
     last += [task for task in _called_by(dag, last) if task.name in steps] if dag.called else []
     # The large result of a task without files is not worth a download.
-    for fetch, tasks in (
-        (run.session.mesh.fetch, [task for task in last if task.name in steps]),
-        (lambda *_: None, [task for task in last if task.name not in steps]),
+    read = partial(available_results, run.session.ask, view, dag.name, fetch=run.session.mesh.fetch)
+    for max_bytes, tasks in (
+        (math.inf, [task for task in last if task.name in steps]),
+        (_MAX_PASSING_BYTES, [task for task in last if task.name not in steps]),
     ):
         names = [each.name for task in tasks for each in _instances(dag, task) if each.state is State.COMPLETED]
-        pickles = available_results(run.session.ask, view, dag.name, {*names}, fetch=fetch) if names else {}
+        pickles = read({*names}, max_bytes=max_bytes) if names else {}
         for name in names:
             if (data := loader.load(pickles.pop(name, b""))) is not None:
                 makers = {file.key: task for (_, task, _), files in sorted(entries_of(data).items()) for file in files}
