@@ -111,11 +111,26 @@ def is_marked(identity: FolderIdentity) -> bool:
     return identity.marker == MARKER and len(identity.token) == _TOKEN_BYTES and _has_token(identity)
 
 
-def has_later_token(identity: FolderIdentity) -> bool:
+def _has_later_token(identity: FolderIdentity) -> bool:
     """For a marked folder: whether another run was bound to it after this one."""
     with suppress(OSError):
         return os.path.getsize(f"{own_path(identity)}/{MARKER}") > identity.offset + _TOKEN_BYTES
     return False
+
+
+def with_token_time(identity: FolderIdentity) -> FolderIdentity:
+    """For a client that has just marked its folder: `changed_ns` is the time of the token, by the clock of the disk."""
+    with suppress(OSError):
+        return replace(identity, changed_ns=os.stat(f"{own_path(identity)}/{MARKER}").st_mtime_ns)
+    return identity
+
+
+def is_of_later_run(identity: FolderIdentity, path: str) -> bool:
+    """For such an identity: whether a run that was bound to the folder after this one may have written this file."""
+    if not identity.marker or not _has_later_token(identity):
+        return False
+    found = os.lstat(path)
+    return (found.st_mtime_ns if IS_WINDOWS else found.st_ctime_ns) > identity.changed_ns
 
 
 def own_path(identity: FolderIdentity) -> str:

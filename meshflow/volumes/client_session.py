@@ -4,6 +4,7 @@ Invariants:
 1. No request reads or writes outside the folder, whatever a step declares, and wherever a link leads. Nor does any
    request reach the hidden entries of a home folder, which hold the user's keys.
 2. The large drafts of a broken connection are kept for the next one, which continues them.
+3. A run replaces no file that a later run may have written.
 """
 
 import os
@@ -17,7 +18,7 @@ from meshflow.dependencies.check import ON_DISK, current_state
 from meshflow.dependencies.paths import CodeVersion
 from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.protocol.folders import FolderIdentity
-from meshflow.system.folder_identity import is_own_folder
+from meshflow.system.folder_identity import is_of_later_run, is_own_folder
 from meshflow.system.platforms import IS_WINDOWS
 from meshflow.values.channel import Channel
 from meshflow.volumes.checksums import LARGE_BYTES
@@ -26,6 +27,7 @@ from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.file_states import size_and_checksum
 from meshflow.volumes.folder_session import FolderSession, _GuardedStorage
 from meshflow.volumes.keys import ALL, RESERVED, is_outside
+from meshflow.volumes.storage import Draft
 from meshflow.volumes.volume import Volume
 
 _NOT_ON_WINDOWS = re.compile(r'[\\:*?"<>|]|[. ](?:/|$)|(?:^|/)(?:CON|PRN|AUX|NUL|COM\d|LPT\d)(?:[./]|$)', re.IGNORECASE)
@@ -64,6 +66,23 @@ class KeptDrafts:
 
 
 class _ConfinedStorage(_GuardedStorage):
+    identity: FolderIdentity
+    written: set[str]
+    """The checksums of the files that its run has saved through this process."""
+
+    def _put_in_place(self, draft: Draft) -> None:
+        super()._put_in_place(draft)
+        self.written.add(draft.ref.sha256)
+
+    def _archive(self, path: str, sha256: str) -> None:
+        """Invariant 3. The file is about to be replaced or removed."""
+        if sha256 not in self.written and is_of_later_run(self.identity, path):
+            raise VolumeFailed(
+                f"{path.removeprefix(f'{self._top}/')!r} is not replaced, because a later run has used the project "
+                "folder, and the file is newer than this run; if you still need this run's result, start it again"
+            )
+        super()._archive(path, sha256)
+
     def _check_system(self, volume: Volume) -> None:
         """The folder is one of this computer."""
 
@@ -112,8 +131,10 @@ class ClientSession(FolderSession):
 
     _backend = _ConfinedStorage
 
-    def __init__(self, channel: Channel, identity: FolderIdentity, kept: KeptDrafts) -> None:
+    def __init__(self, channel: Channel, identity: FolderIdentity, kept: KeptDrafts, written: set[str]) -> None:
+        """The sessions of one run share `written`."""
         super().__init__(channel, identity)
+        self._written = written
         self._kept = kept
         self._resumed = ""
         """The draft that the next upload continues."""
@@ -123,6 +144,13 @@ class ClientSession(FolderSession):
 
     def _has_folder(self) -> bool:
         return is_own_folder(self._identity)
+
+    def _open(self, volume: str, access: str) -> _GuardedStorage:
+        storage = super()._open(volume, access)
+        assert isinstance(storage, _ConfinedStorage)
+        storage.identity = self._identity
+        storage.written = self._written
+        return storage
 
     def _dependency_state(self, kind: Any, path: str, *rest: str) -> str:
         if Kind(kind) not in (*ON_DISK, Kind.APPENDED) or not f"{path}/".startswith(f"{self._folder}/"):

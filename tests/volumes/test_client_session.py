@@ -12,7 +12,7 @@ import pytest
 from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.protocol.folders import BoundFolder, Ticket
 from meshflow.protocol.structs import replace
-from meshflow.system.folder_identity import MARKER, identify, is_marked
+from meshflow.system.folder_identity import MARKER, identify, is_marked, with_token_time
 from meshflow.values.channel import Channel, ChannelBroken
 from meshflow.volumes import Volume, VolumeFailed, file_cache
 from meshflow.volumes.client_session import ClientSession, KeptDrafts
@@ -56,7 +56,8 @@ class Laptop:
         self.top = top
         self.carried_bytes = 0
         self.break_at = float("inf")
-        self.identity = replace(identify(str(top), MARKER), host="ann@laptop")
+        self.identity = replace(with_token_time(identify(str(top), MARKER)), host="ann@laptop")
+        self.written = set()
         self.kept = KeptDrafts()
         self.threads = []
         self.link = ServerLink(BoundFolder(self.identity, "ann@laptop"), self._ticket)
@@ -65,7 +66,9 @@ class Laptop:
     def _ticket(self, _):
         for thread in self.threads:
             thread.join()
-        upstream = self._listen(lambda peer, key: ClientSession(Line(peer, key, self), self.identity, self.kept))
+        upstream = self._listen(
+            lambda peer, key: ClientSession(Line(peer, key, self), self.identity, self.kept, self.written)
+        )
         return self._listen(lambda peer, key: FolderRelay(Channel(peer, key, is_server=True), upstream))
 
     def _listen(self, session):
@@ -129,6 +132,30 @@ def test_a_damaged_draft_is_not_published(laptop, tmp_path):
     laptop.kept.keep(SHA256, str(draft))
     with pytest.raises(VolumeFailed, match="was changed"):
         laptop.storage.upload(tmp_path / "made", "out", "binary")
+
+
+def test_a_run_replaces_no_file_of_a_later_run(tmp_path, monkeypatch):
+    def save(key, text):
+        (tmp_path / "made").write_text(text)
+        laptop.storage.publish(laptop.storage.upload(tmp_path / "made", key, "binary"))
+
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    (top := tmp_path / "project").mkdir()
+    (top / "out").mkdir()
+    (top / "earlier").write_text("earlier")
+    with closing(Laptop(top)) as laptop:
+        (top / "edited").write_text("by hand")
+        save("edited", "first")
+        identify(str(top), MARKER)
+        while not (top / "out/later").exists() or (top / "out/later").stat().st_ctime_ns <= laptop.identity.changed_ns:
+            (top / "out/later").write_text("later")
+        with pytest.raises(VolumeFailed, match="'out/later' is not replaced"):
+            save("out/later", "old")
+        with pytest.raises(VolumeFailed, match="'out/later' is not replaced"):
+            laptop.storage.remove_others("out/", [])
+        for key, text in (("earlier", "new"), ("edited", "second"), ("out/later", "later")):
+            save(key, text)
+            assert (top / key).read_text() == text
 
 
 def test_no_request_leaves_the_folder(laptop, tmp_path):

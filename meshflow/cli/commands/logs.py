@@ -82,6 +82,8 @@ def logs(
             hint(_no_output_message(handle.record, task, attempt))
         for sentence in handle.notes:
             hint(f"note: {sentence}")
+        if follow and output != "json" and handle.state is State.FAILED:
+            hint(f"the run has failed: {handle.reason}")
         if follow:
             ctx.exit(exit_code_for_state(handle.state))
 

@@ -44,6 +44,8 @@ class FolderOffers:
         self._port = TicketPort(LOOPBACK, loop)
         self._places = Counter[HostPath]()
         """With the number of runs that need each."""
+        self._written: dict[HostPath, set[str]] = {}
+        """For the sessions of each place."""
         self._relay = NO_NODE
 
     @property
@@ -71,6 +73,7 @@ class FolderOffers:
     def remove(self, places: Iterable[HostPath]) -> None:
         """That run has ended."""
         self._places -= Counter(places)
+        self._written = {place: each for place, each in self._written.items() if place in self._places}
         self._send_offer()
 
     def renew(self, members: Sequence[Member]) -> None:
@@ -91,24 +94,26 @@ class FolderOffers:
         """A node needs a ticket. One that has not heard of the end of an offer gets no answer, so its step waits."""
         from meshflow.system.folder_identity import is_own_folder  # Few programs need it.
 
-        if BoundFolder(ask.identity, ask.server).place not in self._places:
+        place = BoundFolder(ask.identity, ask.server).place
+        if place not in self._places:
             return
         if not is_own_folder(ask.identity):
             self._send(sender, FolderAnswer(ask.number, problem="it was moved or replaced; start a new run"))
             return
+        written = self._written.setdefault(place, set())
         try:
-            ticket = Ticket("", *self._port.admit(partial(self._on_connect, ask.identity)))
+            ticket = Ticket("", *self._port.admit(partial(self._on_connect, ask.identity, written)))
         except OSError as problem:
             self._send(sender, FolderAnswer(ask.number, problem=f"its computer cannot open a port: {problem}"))
             return
         self._streams.allow(ticket.port)
         self._send(sender, FolderAnswer(ask.number, is_same=True, ticket=ticket))
 
-    def _on_connect(self, identity: FolderIdentity, peer: socket.socket, key: bytes) -> None:
+    def _on_connect(self, identity: FolderIdentity, written: set[str], peer: socket.socket, key: bytes) -> None:
         from meshflow.values.channel import Channel  # Few programs need these.
         from meshflow.volumes.client_session import ClientSession
 
-        session = ClientSession(Channel(peer, key, is_server=True), identity, self._drafts)
+        session = ClientSession(Channel(peer, key, is_server=True), identity, self._drafts, written)
         threading.Thread(target=session.serve, name="meshflow-folder", daemon=True).start()
 
     def close(self) -> None:

@@ -36,7 +36,7 @@ from meshflow.protocol.structs import replace
 from meshflow.session.connection.mesh import Mesh
 from meshflow.session.connection.task_slot import is_task_process
 from meshflow.sources.script import current_folder
-from meshflow.system.folder_identity import MARKER, identify, is_own_folder, sees
+from meshflow.system.folder_identity import MARKER, identify, is_own_folder, sees, with_token_time
 from meshflow.system.node_paths import local_name, source_name
 from meshflow.system.platforms import IS_LINUX
 from meshflow.system.time_limit import results_within
@@ -227,7 +227,7 @@ class _Search:
         identity = self._identify_here(marks=not self._is_dry)
         assert identity is not None
         server = f"{process_user()}#{os.urandom(_SERVER_ID_BYTES).hex()}"
-        return BoundFolder(replace(identity, host=process_user(), is_local=True), server)
+        return BoundFolder(replace(with_token_time(identity), host=process_user(), is_local=True), server)
 
     def is_seen(self, own: FolderIdentity) -> bool:
         """Whether a node sees this folder."""

@@ -3,7 +3,6 @@
 Invariants:
 1. A folder is served only until its runs have ended, or the client is closed.
 2. The mesh cannot choose the folder. It is one that this client has submitted, or one that has the token of its run.
-3. An abandoned run does not replace the outputs of a later one in silence.
 """
 
 import atexit
@@ -21,14 +20,12 @@ from meshflow.protocol import wire
 from meshflow.protocol.folders import BoundFolder
 from meshflow.protocol.graph import WorkflowSpec
 from meshflow.protocol.member import HostPath
-from meshflow.protocol.records import RunRecord, State
-from meshflow.protocol.requests import GetBlob, ListRuns
+from meshflow.protocol.records import RunRecord
+from meshflow.protocol.requests import GetBlob
 
 if TYPE_CHECKING:
     from meshflow.session.connection.loop import ClientLoop
     from meshflow.session.runs.session import Session
-
-_MAX_RUNS = 100
 
 _log = logging.getLogger(__name__)
 
@@ -42,7 +39,6 @@ class OwnFolders:
         self._loop: ClientLoop | None = None
         """A loop of its own, because the callbacks of calls may block the other one."""
         self._runs: dict[RunId, tuple[HostPath, ...]] = {}
-        self._superseded: set[RunId] = set()
         self._lock = threading.Lock()
 
     def is_needed_by(self, run: RunId) -> bool:
@@ -84,43 +80,13 @@ class OwnFolders:
 
     def resume(self, record: RunRecord) -> None:
         """The same for a run that another command has submitted. Only a client without a node can have such a run."""
-        if record.state.is_final or record.run in self._runs or record.run in self._superseded:
+        if record.state.is_final or record.run in self._runs:
             return
         mesh = self._session.mesh
         if mesh.is_offline or mesh.has_own_node() or not any(map(os.path.isdir, record.folders)):
             return
-        folders = marked_folders(self._session, record.run)
-        reused = self._reused_folder(folders)
-        later = self._later_run(record) if reused else None
-        if later is not None:
-            self._superseded.add(record.run)
-            text = "the run is not continued, because it could replace the outputs of run %s; to end it: %s cancel %s"
-            _log.warning(text, later, self._program, record.run)
-            return
-        if reused:
-            _log.warning("a later run has used the folder %s; this one may replace its outputs with older ones", reused)
-        with self.serving(record.run, folders):
+        with self.serving(record.run, marked_folders(self._session, record.run)):
             pass
-
-    def _reused_folder(self, folders: Sequence[BoundFolder]) -> str:
-        """One that nobody serves, and to which a later run was bound, on any mesh; empty: there is none."""
-        from meshflow.system.folder_identity import has_later_token, own_path  # Few programs need it.
-
-        served = {place for member in self._session.mesh.living() for place in member.client_folders}
-        unserved = [each.identity for each in folders if each.identity.is_of_client and each.place not in served]
-        return next((own_path(each) for each in unserved if has_later_token(each)), "")
-
-    def _later_run(self, record: RunRecord) -> RunId | None:
-        """A later run of the same workflow and folders that has completed."""
-        ended = self._session.ask(
-            ListRuns(is_open=False, workflow=record.workflow, workflows_only=True, limit=_MAX_RUNS)
-        )
-        assert isinstance(ended, tuple)
-        for other in ended:
-            is_alike = (other.user, other.folders) == (record.user, record.folders)
-            if is_alike and other.created_at > record.created_at and other.state is State.COMPLETED:
-                return RunId(other.run)
-        return None
 
     def withdraw(self, run: RunId) -> None:
         """The run has ended, or was not created."""
