@@ -330,7 +330,7 @@ class _Reader:
         for path in self.found.resolve(word):
             if path in self.found.code:
                 continue
-            is_executable = os.access(path, os.X_OK) and read_text(path).startswith("#!")
+            is_executable = is_file(path) and os.access(path, os.X_OK) and read_text(path).startswith("#!")
             if is_executable or (_has_script_name(path) and is_file(path)):
                 self._add_code(path)
             else:

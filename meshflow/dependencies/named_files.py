@@ -50,9 +50,8 @@ def has_absolute_path(text: str) -> bool:
 
 def read_text(path: str) -> str:
     """The content of a small text file; empty for all others."""
-    with suppress(OSError, ValueError):
-        return _text_of(path, file_times.identity(path, states.status(path)))
-    return ""
+    found = states.status_of(path)
+    return "" if found is None else _text_of(path, file_times.identity(path, found))
 
 
 @lru_cache(maxsize=64)
@@ -81,8 +80,8 @@ def read_large_text(path: str, max_bytes: int) -> str:
 
 def _read(path: str, max_bytes: int = _MAX_TEXT_BYTES) -> str:
     with suppress(OSError, ValueError):
-        found = states.status(path)
-        if stat.S_ISREG(found.st_mode) and found.st_size <= max_bytes:
+        found = states.status_of(path)
+        if found is not None and stat.S_ISREG(found.st_mode) and found.st_size <= max_bytes:
             with open(path, "rb", buffering=0) as file:
                 data = file.read()
             return "" if b"\0" in data else os.fsdecode(data)

@@ -3,7 +3,7 @@
 import os
 import stat
 import sys
-from collections.abc import Container, Iterator
+from collections.abc import Callable, Container, Iterator
 from contextlib import suppress
 from fnmatch import fnmatchcase
 from functools import lru_cache
@@ -28,11 +28,16 @@ _CACHES = ("__pycache__", ".ipynb_checkpoints", ".meshflow")
 status, access, _read_link = os.stat, os.access, os.readlink
 """The functions without the observer."""
 
+is_hidden: Callable[[str], bool] | None = None
+"""Tells the paths that count as absent, because a look at them would fail the task (`ProjectGuard`)."""
+
 
 def status_of(path: str) -> os.stat_result | None:
     """None: there is nothing at this path."""
     try:
         if lookup_watch.active is not None and lookup_watch.active.is_untouched(path):
+            return None
+        if is_hidden is not None and is_hidden(path):
             return None
         return status(path)
     except (OSError, ValueError):

@@ -78,7 +78,8 @@ class UsedScripts:
             with self._temporary_copy() as copy:
                 with observer.paused(), _outside_stand_in():
                     launch = self._redirected(copy, {places[path] for path in outdated})
-                yield launch._replace(scripts=staged)
+                with self._linked_to_stand_in(copy, os.fspath(cwd)) if is_on_client else nullcontext():
+                    yield launch._replace(scripts=staged)
             return
         yield Launch(self._commands, staged)
         if edited := self._outdated(places):
@@ -123,6 +124,25 @@ class UsedScripts:
                     f"task {self._step.name!r} has written files into the temporary copy of its scripts; write them "
                     "by relative paths, and declare them in outputs="
                 )
+
+    @contextmanager
+    def _linked_to_stand_in(self, copy: str, stand_in: str) -> Iterator[None]:
+        """A script may find the files of a client through its own path. They must be listed, and their use noticed."""
+        project = behind_stand_ins[stand_in]
+        top = os.path.normpath(os.path.join(copy, os.path.relpath(project.path, self.scripts.project)))
+        links = []
+        with observer.paused():
+            names = map(os.fsdecode, project.names) if f"{top}/".startswith(f"{copy}/") and os.path.isdir(top) else ()
+            for name in names:
+                if not name.endswith((*SUFFIXES, "__pycache__")) and not os.path.lexists(f"{top}/{name}"):
+                    os.symlink(f"{stand_in}/{name}", f"{top}/{name}")
+                    links.append(f"{top}/{name}")
+        try:
+            yield
+        finally:
+            with observer.paused():
+                for link in filter(os.path.islink, links):  # Our own look at the copy would follow them.
+                    os.unlink(link)
 
     def _redirected(self, copy: str, outdated: set[str]) -> Launch:
         """The smallest change with which the commands reach no outdated script: other paths for the scripts, then

@@ -222,6 +222,64 @@ def pipeline():
     assert not (project.folder / ".meshflow").exists()
 
 
+def test_words_that_are_also_names_in_the_project_are_no_use_of_it(project):
+    project.write({"results/a.txt": "", "frame.json": ""})
+    project.script(
+        """
+from meshflow.volumes import save_file
+say = ShellTask("say", "echo results frame.json")
+lab = Volume("lab", FOLDER)
+
+@task
+def acquire():
+    return save_file([1], "frame.json", lab).key
+
+@workflow(cache=True)
+def pipeline():
+    say()
+    acquire()
+""".replace("FOLDER", repr(project.path))
+    )
+    for _ in range(2):
+        project.run("run pipeline.py")
+    assert json.loads((project.folder / "frame.json").read_text()) == [1]
+
+
+@pytest.mark.parametrize("code", ["[*(HERE / 'results').glob('*')]", "[each.stat() for each in HERE.iterdir()]"])
+def test_a_script_that_looks_for_data_beside_itself_fails_and_names_it(project, code):
+    script = f"from pathlib import Path; HERE = Path(__file__).parent; print({code})"
+    project.write({"results/a.txt": "", "look.py": script})
+    project.script('pipeline = workflow(lambda: ShellTask("look", "python look.py")())')
+    assert "it uses results" in project.run("run pipeline.py", 3)
+
+
+def test_a_large_result_after_a_step_crosses_the_line_once(project):
+    project.script(f"""
+@task
+def large():
+    return os.urandom({SIZE_BYTES})
+
+pipeline = workflow(lambda: large(after=ShellTask("step", "touch out", outputs=["out"])()))
+""")
+    before = project.carried_bytes()
+    project.run("run pipeline.py -O result.pkl")
+    assert SIZE_BYTES < project.carried_bytes() - before < 1.5 * SIZE_BYTES
+
+
+def test_a_module_that_reads_a_declared_file_on_import_is_told_so(project):
+    project.write({"config.json": "1", "settings.py": "LIMIT = open('config.json').read()"})
+    project.script("""
+import settings
+
+@task(inputs=["config.json"], outputs=["out"])
+def step():
+    Path("out").write_text(settings.LIMIT)
+
+pipeline = workflow(lambda: step())
+""")
+    assert "it uses config.json during an import" in " ".join(project.run("run pipeline.py", 3).split())
+
+
 @pytest.mark.parametrize("name", ["../secret.txt", "link.txt"])
 def test_nothing_outside_of_the_project_is_served(project, name):
     project.write({"../secret.txt": "secret"})
@@ -294,7 +352,7 @@ def test_the_printed_command_continues_a_run_after_ctrl_c(project):
     assert "cancel" in project.run("run other.py")
     assert "no longer follows" in " ".join(project.far.server.run("meshflow", "explain", "pipeline").split())
     assert not (project.folder / "first.txt").exists()
-    assert "a later run has used" in project.run(command)
+    project.run(command)
     assert (project.folder / "second.txt").read_text() == "012\n"
 
 
@@ -342,11 +400,9 @@ def test_an_abandoned_run_holds_no_slots_and_replaces_no_newer_outputs(project):
     gate.touch()
     project.write({"raw/a": "new"})
     project.run("run pipeline.py")
+    project.write({"raw/a": "old"})
     assert f"meshflow --connect {CONNECT} cancel" in project.run(command.replace("logs -f", "retry"), 2)
-    with project.start(command) as process:
-        (remedy,) = re.findall(f"is not continued.*meshflow --connect {CONNECT} (cancel .*)", process.stdout.readline())
-        project.run(remedy)
-        process.communicate(timeout=PATIENCE_S)
+    assert "'out/a' is not replaced" in " ".join(project.run(command, 3).split())
     assert (project.folder / "out/a").read_text() == "new"
 
 

@@ -196,7 +196,7 @@ class ClientProjectPlacement(ProjectPlacement):
         summary = (
             f"it uses {outcome.summary} in the project folder {self._host.place}, but only declared files are sent "
             "from and to that computer; declare its files in inputs= and outputs=, and open them by "
-            "relative paths, in the task and not on import"
+            "relative paths; no file is there during imports, so move such reads and imports into the task"
         )
         return Outcome(Cause.NEEDS_PROJECT, summary, error=ErrorInfo(is_permanent=True))
 

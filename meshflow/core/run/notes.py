@@ -179,7 +179,7 @@ WORDINGS = {
     ),
     Topic.OWN_DISK: Wording(
         "tasks have used files on the own disks of other hosts: ",
-        "unless this is meant, link their folder into the project folder, or use a shared disk",
+        "unless this is meant, move or link their folder into the project folder, or use a shared disk",
     ),
     Topic.REPLACED_HOST: Wording(
         "tasks have used the folder of a renamed or replaced host: ",

@@ -72,6 +72,8 @@ class NodeHost(RecordingHost, frozen=False, kw_only=True):
             self.guard.check()
             self.guard.is_step = True
             self.guard.end()
+        if self.guard is not None:
+            self.guard.end_loading()
         return task
 
     def execute(self, attempt: TaskAttempt, data: MultiTaskData, body: Body) -> Execution:

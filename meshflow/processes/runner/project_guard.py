@@ -18,7 +18,7 @@ from pathlib import PureWindowsPath
 from types import FrameType
 from typing import Any, TypeVar
 
-from meshflow.dependencies import frames, interim
+from meshflow.dependencies import frames, interim, states
 from meshflow.dependencies.observer import observer
 from meshflow.dependencies.paths import absolute_path, dependency_name, encode_record
 from meshflow.dependencies.recording import Recording
@@ -79,6 +79,7 @@ class ProjectGuard:
         self._found = ""
         self._listed: set[str] = set()
         self._is_watching = False
+        self._is_loading = False
         self._has_listed = False
         self._has_other_program = False
         """Whether the attempt has started anything but `python -c` and `python -m`. These list their folder for their
@@ -115,6 +116,12 @@ class ProjectGuard:
         self._event_count = 0
         self._recording = observer.recording
         run_folders.check_outside_input = self._check_input if self.project.is_on_client else None
+        states.is_hidden = self.stand_in.is_link if self.project.is_on_client else None
+        self._is_loading = True
+
+    def end_loading(self) -> None:
+        """The task and its modules are loaded."""
+        self._is_loading = bool(self._found)
 
     def end(self) -> None:
         """The attempt has ended."""
@@ -165,6 +172,7 @@ class ProjectGuard:
 
     def call(self, body: Callable[[], T]) -> T:
         """Run the task. The observer looks at the task's constants afterwards, which is no use of the stand-in."""
+        self._is_loading = False
         if self._copy.is_blind:
             self._found = _UNWATCHED
             raise NeedsProject
@@ -298,7 +306,9 @@ class ProjectGuard:
         notes = [Note(Topic.PROJECT_COPY, host)] if self._used_in_copy else []
         if self._changed_in_copy:
             notes.append(place_note(Topic.CHANGED_COPY, host, [*self._changed_in_copy]))
-        return Outcome(Cause.NEEDS_PROJECT, self._found, notes=tuple(notes))
+        is_of_import = self._found and self._is_loading and self.project.is_on_client
+        used = f"{self._found} during an import" if is_of_import else self._found
+        return Outcome(Cause.NEEDS_PROJECT, used, notes=tuple(notes))
 
     def _look_at_copy(self, *, is_cause: bool) -> None:
         uses = self._copy.take()

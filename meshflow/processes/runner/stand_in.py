@@ -105,6 +105,12 @@ class StandIn:
         os.utime(folder, ns=(0, 1 if changed else 0))
         return changed[0] if changed else ""
 
+    def is_link(self, path: str) -> bool:
+        """Whether a look at this path would follow the link for a name of the project."""
+        absolute = os.path.normpath(path if path.startswith("/") else f"{posix.getcwd()}/{path}")
+        start = f"{self.path}/"
+        return absolute.startswith(start) and absolute.removeprefix(start).partition("/")[0] in self.names
+
     def has_lookups(self) -> bool:
         """Whether anybody has used one of the names."""
         try:
