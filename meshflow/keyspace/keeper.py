@@ -47,7 +47,7 @@ from meshflow.protocol.effects import Effect, Emit, Forget, Send, SendTo
 from meshflow.protocol.events import MemberDied, MemberJoined, MemberLeft, MemberUpdated
 from meshflow.protocol.key_messages import AskKeys, UseKeys
 from meshflow.protocol.keyspace_messages import AskToSave, Decided, Keeper, KeyspaceMessage, Layout
-from meshflow.protocol.messages import MembershipMessage, Message, Relayed, Signal, SignalAnswer
+from meshflow.protocol.messages import Gossip, MembershipMessage, Message, News, Relayed, Signal, SignalAnswer
 from meshflow.protocol.noted_adapter import (
     founder_entry,
     read_founder,
@@ -209,7 +209,7 @@ class KeeperLoop(EngineHost):
         if took_s < _STUCK_S:
             return
         has_successor = self.engine.copy_count > 0 and any(
-            each.is_keeper and not each.is_guest and each.id != self._membership.me.id
+            each.is_keeper and not each.is_guest and not each.via and each.id != self._membership.me.id
             for each in self._membership.alive()
         )
         if not self._has_logged_stuck:
@@ -262,6 +262,7 @@ class KeeperLoop(EngineHost):
             )
             if (address, further) != (me.address, me.further_hosts):
                 self._perform(self._membership.update_self(now, address=address, further_hosts=further))
+            self._follow_node(now)
             self.port.close_idle()
             self._run_requests.repeat()
             self.saver.save_if_due(now, now_ms() // 1000)
@@ -287,6 +288,16 @@ class KeeperLoop(EngineHost):
         if self._transport.has_more():
             self._loop.call_soon(self._receive)
 
+    def _follow_node(self, now: float) -> None:
+        """If the node of this keeper is its gateway, the keeper is reached through the gateways of that node."""
+        via = self._membership.me.via
+        node = self._membership.members.get(via[0].node) if via else None
+        if node is None:
+            return
+        self._transport.send(node.id, Gossip(News()))  # The node answers only while the connection is open.
+        if node.as_gateway != via:
+            self._perform(self._membership.update_self(now, via=node.as_gateway))
+
     def _perform(self, effects: Sequence[Effect]) -> None:
         for effect in effects:
             match effect:
@@ -299,7 +310,7 @@ class KeeperLoop(EngineHost):
                     self._transport.forget(peer)
                 case Emit(event=event):
                     if isinstance(event, MemberJoined | MemberUpdated):
-                        self._transport.introduce(event.member.id, *event.member.addresses)
+                        self._transport.introduce(event.member.id, *event.member.addresses, via=event.member.via)
                     if isinstance(event, MemberJoined | MemberUpdated | MemberDied | MemberLeft):
                         self._is_view_stale = True
                         self.wake()

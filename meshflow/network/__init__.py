@@ -5,6 +5,7 @@
     store_calls.py        StoreCalls, requests to the store of a node over a ClientConnection
     connections.py        the outgoing connections of a node, one for each peer
     dealers.py            finds out which of several keys and addresses lead to the other side, or why none
+    forwarding.py         the envelopes of messages that pass gateways, and their next node
     listener.py           the port, the key that it accepts, and the limit of its connections
     routes.py             which connection to the ROUTER each message came from
     wakeups.py            one file descriptor for the event loop, instead of one for each socket

@@ -193,6 +193,15 @@ def addresses_to_try(addresses: Sequence[str]) -> list[Address]:
     return list(dict.fromkeys(found))
 
 
+def valid_addresses(texts: Iterable[str]) -> list[Address]:
+    """Those texts from a peer that are addresses."""
+    found = []
+    for text in texts:
+        with suppress(BadAddress):
+            found.append(parse_address(text))
+    return found
+
+
 def _outgoing_hosts(targets: Iterable[str], family: socket.AddressFamily) -> Iterator[str]:
     for target in targets:
         try:

@@ -16,7 +16,7 @@ from itertools import count
 import zmq
 
 from meshflow.ids import NodeId
-from meshflow.network.address import addresses_to_try
+from meshflow.network.address import addresses_to_try, valid_addresses
 from meshflow.network.dealers import Dealer, open_dealers
 from meshflow.network.limits import TransportSettings
 from meshflow.network.mesh_key import MeshKey
@@ -95,7 +95,13 @@ class ClientConnection:
         context = _CONTEXT.acquire(self._settings)
         try:
             self._dealers = open_dealers(
-                context, (key, *others), self._settings, names, addresses, is_for_any_node=ends.node is None
+                context,
+                (key, *others),
+                self._settings,
+                names,
+                addresses,
+                is_for_any_node=ends.node is None,
+                gateways=valid_addresses(ends.gateways),
             )
         except zmq.ZMQError as problem:
             _CONTEXT.release()

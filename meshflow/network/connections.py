@@ -21,7 +21,7 @@ from itertools import count
 import zmq
 
 from meshflow.ids import NodeId
-from meshflow.network.address import Address, BadAddress, addresses_to_try
+from meshflow.network.address import Address, BadAddress, addresses_to_try, valid_addresses
 from meshflow.network.dealers import Dealer, open_dealers
 from meshflow.network.limits import TransportSettings
 from meshflow.network.mesh_key import MeshKey
@@ -116,6 +116,8 @@ class Connections:
         self._open: dict[Target, _Connection] = {}
         self._further: dict[NodeId, tuple[str, ...]] = {}
         """The further addresses of the peers that have some."""
+        self._gateways: dict[NodeId, tuple[str, ...]] = {}
+        """The same for the addresses of their gateways."""
         self._numbers = count(1)
         self._disconnected: dict[NodeId, None] = {}
         self._has_broken_any = False
@@ -135,6 +137,19 @@ class Connections:
         if target in self._open and (in_use is None or (str(in_use) in before and str(in_use) not in further)):
             self._reconnect(self._open[target])
 
+    def set_gateways(self, target: Target, gateways: tuple[str, ...]) -> None:
+        """Try the nodes at these addresses too, which pass messages on to a peer."""
+        assert target.peer is not None
+        if gateways == self._gateways.get(target.peer, ()):
+            return
+        self._gateways[target.peer] = gateways
+        if target in self._open:
+            self._reconnect(self._open[target])
+
+    def has_gateways(self, peer: NodeId) -> bool:
+        """Whether the connection to a peer may lead through a gateway."""
+        return bool(self._gateways.get(peer))
+
     def address_in_use(self, target: Target) -> Address | None:
         """The address at which the open connection has reached its target; None: there is none at the moment."""
         connection = self._open.get(target)
@@ -144,7 +159,12 @@ class Connections:
     def forget(self, target: Target) -> None:
         """Close the connection to a peer that is gone."""
         self.close(target)
-        for address in self._further.pop(target.peer, ()) if target.peer else ():
+        if target.peer is None:
+            return
+        others = self._further.pop(target.peer, ())
+        if self._gateways.pop(target.peer, ()):
+            others += (target.address,)
+        for address in others:
             # A dead peer is contacted at each. That it does not answer is reported for its main address only.
             self._problems.ignore(address, NobodyThere, Silent)
 
@@ -285,10 +305,17 @@ class Connections:
     def _connect(self, target: Target) -> _Connection | None:
         names = (routing_id(self._me, number, target.peer) for number in self._numbers)
         further = self._further.get(target.peer, ()) if target.peer else ()
+        gateways = self._gateways.get(target.peer, ()) if target.peer else ()
         try:
             addresses = addresses_to_try([self._route(each) for each in (target.address, *further)])
             dealers = open_dealers(
-                self._context, self._keys, self._settings, names, addresses, is_for_any_node=target.peer is None
+                self._context,
+                self._keys,
+                self._settings,
+                names,
+                addresses,
+                is_for_any_node=target.peer is None,
+                gateways=valid_addresses(map(self._route, gateways)),
             )
         except BadAddress as problem:
             self._problems.note(target.address, problem)
@@ -325,7 +352,8 @@ class Connections:
             connection.is_down = False
         if was_usable and not dealer.is_usable:
             connection.has_broken = self._has_broken_any = True
-        has_choice = len(self._keys) > 1 or not connection.is_settled or connection.target.peer in self._further
+        has_others = connection.target.peer in self._further or connection.target.peer in self._gateways
+        has_choice = len(self._keys) > 1 or not connection.is_settled or has_others
         if dealer.is_usable != was_usable and has_choice:
             self._unsettled[connection.target] = None
 

@@ -6,7 +6,8 @@ first one that is *usable* becomes the connection, and the others are closed. Wi
 one socket.
 
 A socket is usable after its handshake. But one of several addresses may lead to another node with the same key. So
-there the socket sends `GREETING` first, which only the node that its routing id names sends back.
+there the socket sends `GREETING` first, which only the node that its routing id names sends back. A gateway
+(`forwarding.py`) is not greeted, because it serves any target.
 
 The reason of a failed connection is determined from the events of its socket:
 
@@ -35,6 +36,7 @@ from meshflow.network.address import Address
 from meshflow.network.limits import TransportSettings
 from meshflow.network.mesh_key import MeshKey
 from meshflow.network.problems import ConnectionLost, NobodyThere, NotANode, Silent, Unreachable, WrongKey
+from meshflow.network.routes import VIA
 from meshflow.network.sockets import FAILED_HANDSHAKE, Context, Monitor, Socket, SocketEvent, dial
 from meshflow.network.tcp_info import stalled_s
 from meshflow.protocol.structs import Struct
@@ -60,6 +62,8 @@ class Dealer(Struct, frozen=False, eq=False):
     """Whether the other side has another key."""
     must_greet: bool = False
     """Whether it is still unknown if the right node is at the address."""
+    is_to_gateway: bool = False
+    """Whether the node at the address passes the messages on."""
     problem: Unreachable | None = None
     """The last failure since a handshake."""
     descriptor: int = -1
@@ -108,19 +112,27 @@ def open_dealers(
     addresses: Sequence[Address],
     *,
     is_for_any_node: bool,
+    gateways: Sequence[Address] = (),
 ) -> list[Dealer]:
-    """A dealer for each address and key, each with the next of the `routing_ids`.
+    """A dealer for each address and key, each with the next of the `routing_ids`. The nodes at `gateways` pass messages
+    on; such an address is not tried directly.
 
     Raises:
         zmq.ZMQError: there are too many sockets or descriptors; no sockets remain open.
     """
-    dealers, must_greet = [], len(addresses) > 1 and not is_for_any_node
+    dealers = []
+    addresses = [*dict.fromkeys((*addresses, *gateways))]
     with ExitStack() as undo:
         for (address, key), routing_id in zip(product(addresses, keys), routing_ids, strict=False):
-            socket, monitor = dial(context, key, settings, routing_id, address)
+            is_to_gateway = address in gateways
+            must_greet = len(addresses) > 1 and not is_for_any_node and not is_to_gateway
+            socket, monitor = dial(context, key, settings, routing_id + VIA if is_to_gateway else routing_id, address)
             diagnosis = Diagnosis(str(address), settings.connect_timeout_s)
-            dealers.append(Dealer(key, address, socket, monitor, diagnosis, must_greet=must_greet))
-            undo.callback(dealers[-1].close)
+            dealer = Dealer(
+                key, address, socket, monitor, diagnosis, must_greet=must_greet, is_to_gateway=is_to_gateway
+            )
+            dealers.append(dealer)
+            undo.callback(dealer.close)
         undo.pop_all()
     return dealers
 

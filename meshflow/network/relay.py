@@ -15,6 +15,7 @@ import struct
 import sys
 import threading
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from itertools import count
 from typing import IO
@@ -34,8 +35,17 @@ _SEND_TIMEOUT = struct.pack("I", _STALL_S * 1000) if os.name == "nt" else struct
 class Relay:
     """One end. `run` must be called in a thread of its own."""
 
-    def __init__(self, reader: IO[bytes], writer: IO[bytes], *, connects: bool = False) -> None:
-        """`connects`: whether the other end may open channels."""
+    def __init__(
+        self,
+        reader: IO[bytes],
+        writer: IO[bytes],
+        *,
+        connects: bool = False,
+        only: Callable[[], tuple[str, int]] | None = None,
+    ) -> None:
+        """`connects`: whether the other end may open channels to any target. With `only`, it may open channels, but all
+        lead to the host and port that this function returns."""
+        self._only = only
         self.has_ended = False
         self.received_at = time.monotonic()
         """The time of the last frame from the other end."""
@@ -73,7 +83,7 @@ class Relay:
 
     def _handle(self, kind: int, number: int, data: bytes) -> None:
         peer = self._channels.get(number)
-        if kind == _OPEN and self._connects:
+        if kind == _OPEN and (self._connects or self._only):
             threading.Thread(target=self._connect, args=(number, json.loads(data)), daemon=True).start()
         elif kind == _OPENED and peer is not None:
             threading.Thread(target=self._read, args=(number, peer), daemon=True).start()
@@ -89,6 +99,8 @@ class Relay:
 
     def _connect(self, number: int, target: list[str]) -> None:
         with suppress(OSError):
+            if self._only is not None:
+                target = [*map(str, self._only())]
             if len(target) == 1:
                 self._send(_DATA, number, json.dumps(find_mesh(*target)).encode())
             else:

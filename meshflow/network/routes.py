@@ -1,15 +1,22 @@
 """Which connection to the ROUTER the messages of a peer come from, and which one to use for the answer.
 
 A routing id is `sender.number.target`, see the docstring of the package. The sender can be trusted, because all peers
-that get this far have the mesh key.
+that get this far have the mesh key. With `VIA` at its end, the connection asks this node to pass its messages on to the
+target.
 """
 
 import re
+from typing import TypeVar
 
 from meshflow.ids import NodeId
 
+K = TypeVar("K")
+V = TypeVar("V")
+
+VIA = b".via"
+
 _NODE_ID = rb"[0-9a-f]{16}"
-_FORM = re.compile(rb"(%b)\.[0-9]{1,20}\.(%b)?" % (_NODE_ID, _NODE_ID))
+_FORM = re.compile(rb"(%b)\.[0-9]{1,20}\.(?:(%b)(%b)?)?" % (_NODE_ID, _NODE_ID, re.escape(VIA)))
 
 
 def is_node_id(text: bytes) -> bool:
@@ -32,6 +39,10 @@ class Routes:
         self._senders: dict[bytes, NodeId] = {}
         """The sender for each routing id, for connections to this node."""
         self._latest: dict[NodeId, bytes] = {}
+        self._hops: dict[NodeId, NodeId] = {}
+        """For each sender whose latest message has come in an envelope, the node that has passed it on."""
+        self._passing: dict[tuple[NodeId, NodeId], bytes] = {}
+        """The routing id for each sender and target, for connections to other nodes."""
 
     def sender(self, routing_id: bytes) -> NodeId | None:
         """The sender of a message with this routing id. None if the message must be dropped, because the id is
@@ -39,6 +50,8 @@ class Routes:
         sender = self._senders.get(routing_id) or self._register(routing_id)
         if sender is not None:
             self._latest[sender] = routing_id
+            if self._hops:
+                self._hops.pop(sender, None)
         return sender
 
     def is_for_me(self, routing_id: bytes) -> bool:
@@ -54,6 +67,27 @@ class Routes:
         sender = self._senders[routing_id] = NodeId(routing_id.partition(b".")[0].decode("ascii"))
         return sender
 
+    def passing(self, routing_id: bytes) -> tuple[NodeId, NodeId] | None:
+        """The sender and the target, if this connection asks for its messages to be passed on to another node."""
+        found = _FORM.fullmatch(routing_id)
+        if found is None or found[3] is None:
+            return None
+        ends = NodeId(found[1].decode("ascii")), NodeId(found[2].decode("ascii"))
+        _note_latest(self._passing, ends, routing_id, self._max_routes)
+        return ends
+
+    def passing_route(self, sender: NodeId, target: NodeId) -> bytes | None:
+        """The routing id of the latest such connection; None if there is none."""
+        return self._passing.get((sender, target))
+
+    def note_hop(self, origin: NodeId, hop: NodeId) -> None:
+        """A message of `origin` has come through `hop`."""
+        _note_latest(self._hops, origin, hop, self._max_routes)
+
+    def hop(self, to: NodeId) -> NodeId | None:
+        """The node through which `to` has last sent a message; None if there is none."""
+        return self._hops.get(to)
+
     def route(self, to: NodeId) -> bytes | None:
         """The routing id of the latest connection from `to`; None if there is none."""
         return self._latest.get(to)
@@ -62,9 +96,18 @@ class Routes:
         """Remove the route to `to`, because it did not work or is no longer wanted. The next message from `to` creates
         a new one."""
         self._latest.pop(to, None)
+        self._hops.pop(to, None)
 
     def _forget_oldest(self) -> None:
         oldest = next(iter(self._senders))
         sender = self._senders.pop(oldest)
         if self._latest.get(sender) == oldest:
             del self._latest[sender]
+
+
+def _note_latest(table: dict[K, V], key: K, value: V, max_count: int) -> None:
+    """Set an entry, and remove the one that was not set for the longest time if there are too many."""
+    table.pop(key, None)
+    table[key] = value
+    if len(table) > max_count:
+        del table[next(iter(table))]

@@ -118,6 +118,11 @@ def prompts_in_turn() -> Iterator[None]:
             _prompt_variables.clear()
 
 
+def login_environment() -> dict[str, str]:
+    """The variables for a process that logs in, so that it takes its turn in `prompts_in_turn`."""
+    return {**os.environ, **_prompt_variables}
+
+
 def share_connection() -> None:
     """From now on, the sessions of this process and of its children use the connection of the first, with its login.
 
@@ -175,7 +180,7 @@ class SshSession:
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=self._errors,
-            env={**os.environ, **_prompt_variables},
+            env=login_environment(),
             start_new_session=not may_ask,
             creationflags=getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", 0),
         )

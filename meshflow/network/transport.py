@@ -34,6 +34,7 @@ from meshflow.network.address import (
 )
 from meshflow.network.connections import SWEEPS, Connections, Target
 from meshflow.network.dealers import GREETING
+from meshflow.network.forwarding import MAX_HOPS, Envelope, Tree, is_envelope, unpack
 from meshflow.network.large_messages import LARGE_BYTES, LargeMessages
 from meshflow.network.limits import TransportSettings
 from meshflow.network.listener import Listener
@@ -52,6 +53,7 @@ from meshflow.network.streams import POLL_S
 from meshflow.network.wakeups import Wakeups
 from meshflow.protocol.client_messages import StoreAnswers, StoreAsk, StoreFailure
 from meshflow.protocol.keyspace_messages import KeyspaceMessage, Piece
+from meshflow.protocol.member import Gateway
 from meshflow.protocol.messages import Gossip, Message, Probe, ProbeAck, ProbeNack, ProbeRequest, Sync
 from meshflow.protocol.outcome_adapter import ANSWERS_TOO_LARGE
 from meshflow.protocol.stream_messages import NO_PORT, Segment, SegmentAck, StreamMessage
@@ -119,6 +121,9 @@ class Transport:
         self._addresses: dict[NodeId, str] = {}
         self._problems = Problems()
         self._routes = Routes(me, self._settings.max_routes)
+        self._tree = Tree(me)
+        self._envelopes: deque[Envelope] = deque()
+        """Those for other nodes. They wait until no socket is being drained."""
         self._pieces = Reassembler()
         self._piece_number = 0
         self._large = LargeMessages(self.max_message_bytes)
@@ -228,6 +233,8 @@ class Transport:
         processes events of sockets. Invalid messages are dropped and counted."""
         self._wakeups.run(limit)
         self._connections.settle()
+        while self._envelopes:
+            self._count_send(self._pass_on(self._envelopes.popleft()))
         while self._stream_replies:
             self.send(*self._stream_replies.popleft())
         received, self._inbox = self._inbox, []
@@ -251,7 +258,15 @@ class Transport:
 
     def has_route_to(self, peer: NodeId) -> bool:
         """Whether a connection to a peer exists, or can be opened."""
-        return peer in self._addresses or self._routes.route(peer) is not None
+        return peer in self._addresses or self.has_connection_from(peer) or self._routes.hop(peer) is not None
+
+    def has_connection_from(self, peer: NodeId) -> bool:
+        """Whether a peer has sent a message over a connection that it has opened to this node."""
+        return self._routes.route(peer) is not None
+
+    def is_forwarded(self, peer: NodeId) -> bool:
+        """Whether one of this node and the peer is behind a gateway, so that they reach no other port of each other."""
+        return self._tree.uplink is not None or self._tree.is_behind(peer) or self._connections.has_gateways(peer)
 
     def problems(self) -> list[Problem]:
         """The problems since the last call, for the log: invalid messages, other protocol versions, seeds that do not
@@ -265,14 +280,38 @@ class Transport:
                 self._router.send_multipart([routing_id, self.me.encode("ascii"), GREETING], zmq.NOBLOCK)
             return
         sender = self._routes.sender(routing_id)
-        if sender is None or len(frames) != 1:
+        if len(frames) != 1:
             self.counts.bad += 1
+            return
+        if sender is None:
+            self._accept_for_other(routing_id, frames[0])
             return
         problem = self._accept(sender, frames[0])
         if isinstance(problem, ProtocolMismatch):
             # The peer does not understand this node either. But any message shows it the version, so that it can inform
             # its user.
             self._reply(sender, encode_message(ProbeNack(0)))
+
+    def _accept_for_other(self, routing_id: bytes, frame: bytes) -> None:
+        ends = self._routes.passing(routing_id)
+        if ends is None:
+            self.counts.bad += 1
+        elif is_envelope(frame):
+            self._accept_envelope(ends[0], frame)
+        else:
+            self._envelopes.append(Envelope(*ends, frame))
+
+    def _accept_envelope(self, hop: NodeId, frame: bytes) -> None:
+        envelope = unpack(frame)
+        if envelope is None or envelope.hop_count >= MAX_HOPS or is_envelope(envelope.data):
+            self.counts.bad += 1
+            return
+        if envelope.origin != hop:
+            self._routes.note_hop(envelope.origin, hop)
+        if envelope.target == self.me:
+            self._accept(envelope.origin, envelope.data)
+        else:
+            self._envelopes.append(envelope._replace(hop_count=envelope.hop_count + 1))
 
     def _accept_answer(self, frames: list[bytes]) -> None:
         if len(frames) != 2 or not is_node_id(frames[0]):
@@ -282,6 +321,9 @@ class Transport:
 
     def _accept(self, sender: NodeId, data: bytes) -> PeerError | None:
         """Put a message into the inbox, or return the problem with it. None is also returned for known problems."""
+        if is_envelope(data):
+            self._accept_envelope(sender, data)
+            return None
         try:
             message = decode_message(data, self._settings.max_message_bytes)
             whole = self._assemble(sender, message) if isinstance(message, _PARTS) else message
@@ -330,13 +372,33 @@ class Transport:
 
     # --- sending ---
 
-    def introduce(self, peer: NodeId, address: str, *further: str) -> None:
-        """Use these addresses for `peer` from now on: the first at which it answers."""
+    @property
+    def gateway_address(self) -> str:
+        """The address at which this node reaches its gateway; empty: it has none. Any thread may read this."""
+        uplink = self._tree.uplink
+        return "" if uplink is None else uplink.address
+
+    def use_gateway(self, gateway: NodeId, address: str) -> None:
+        """From now on, send the messages for all members to this one, except for those that are behind this node."""
+        former = self._tree.uplink
+        self._tree.uplink = Target(address, gateway)
+        self._connections.set_gateways(self._tree.uplink, ())
+        if former is not None and former != self._tree.uplink:
+            self._connections.close(former)
+
+    def introduce(self, peer: NodeId, address: str, *further: str, via: Sequence[Gateway] = ()) -> None:
+        """Use these addresses for `peer` from now on: the first at which it answers. `via` is that of `Member`."""
         before = self._addresses.get(peer)
         if before is not None and before != address:
             self._connections.close(Target(before, peer), self._settings.linger_s)
         self._addresses[peer] = address
+        self._tree.place(peer, [each.node for each in via])
+        if self._tree.is_behind(peer):
+            self._connections.forget(Target(address, peer))
+            return
         self._connections.set_further(Target(address, peer), further)
+        if self._tree.uplink is None:
+            self._connections.set_gateways(Target(address, peer), tuple([at for each in via for at in each.addresses]))
         for seed in (Target(each, None) for each in ((address, *further) if further else ())):
             if self._connections.address_in_use(seed) is None:  # It would soon be reported, although it is not needed.
                 self._connections.close(seed)
@@ -355,6 +417,7 @@ class Transport:
         if address is not None:
             self._connections.forget(Target(address, peer))
         self._routes.remove(peer)
+        self._tree.remove(peer)
 
     def send(self, to: NodeId, message: Message) -> bool:
         """Send a message to an introduced peer over the connection to it, which is opened if necessary. For others,
@@ -376,11 +439,38 @@ class Transport:
             return False
         if len(checked) > LARGE_BYTES and isinstance(message, StoreAnswers) and to in self._stream_takers:
             return all(self.send(to, each) for each in self._large.send(to, checked, time.monotonic()))
-        address = self._addresses.get(to)
-        if address is None:
-            return self._count_send(self._reply(to, checked))
         is_urgent = isinstance(message, MembershipMessage)
-        return self._count_send(self._connections.send(Target(address, to), checked, is_urgent=is_urgent))
+        hop = self._next_hop(to)
+        if hop == to:
+            return self._count_send(self._send_frame(to, checked, is_urgent=is_urgent))
+        return self._count_send(self._send_envelope(hop, Envelope(self.me, to, checked), is_urgent=is_urgent))
+
+    def _next_hop(self, to: NodeId) -> NodeId:
+        """A client is answered on the way by which its messages come."""
+        return self._tree.next_hop(to) if to in self._addresses else self._routes.hop(to) or to
+
+    def _pass_on(self, envelope: Envelope) -> bool:
+        """A client gets its messages without an envelope, over the connection that it has opened to their origin."""
+        if envelope.target in self._addresses or self._routes.hop(envelope.target) is not None:
+            return self._send_envelope(self._next_hop(envelope.target), envelope, is_urgent=False)
+        route = self._routes.passing_route(envelope.target, envelope.origin)
+        return route is not None and self._send_back(route, envelope.origin, envelope.target, envelope.data)
+
+    def _send_envelope(self, hop: NodeId, envelope: Envelope, *, is_urgent: bool) -> bool:
+        frame = envelope.pack()
+        if len(frame) > self.max_message_bytes:
+            self._problems.note(self.me, MessageTooLarge(Envelope.__name__, len(frame), self.max_message_bytes))
+            return False
+        return self._send_frame(hop, frame, is_urgent=is_urgent)
+
+    def _send_frame(self, to: NodeId, frame: bytes, *, is_urgent: bool) -> bool:
+        uplink = self._tree.uplink
+        if uplink is not None and to == uplink.peer:
+            return self._connections.send(uplink, frame, is_urgent=is_urgent)
+        address = self._addresses.get(to)
+        if address is None or self._tree.is_behind(to):
+            return self._reply(to, frame)
+        return self._connections.send(Target(address, to), frame, is_urgent=is_urgent)
 
     def send_to(self, address: str, message: Message) -> bool:
         """Send a message to any node that listens at `address`, such as a seed, whose id is not known yet.
@@ -405,17 +495,19 @@ class Transport:
 
     def _reply(self, to: NodeId, data: bytes) -> bool:
         route = self._routes.route(to)
-        if route is None:
-            return False
+        return route is not None and self._send_back(route, self.me, to, data)
+
+    def _send_back(self, route: bytes, sender: NodeId, to: NodeId, data: bytes) -> bool:
         try:
-            self._router.send_multipart([route, self.me.encode("ascii"), data], zmq.NOBLOCK)
+            self._router.send_multipart([route, sender.encode("ascii"), data], zmq.NOBLOCK)
         except zmq.Again:
             self._problems.note(to, QueueFull(self._settings.max_queued_messages))
             return False
         except zmq.ZMQError as problem:
             if problem.errno != errno.EHOSTUNREACH:
                 raise
-            self._routes.remove(to)
+            if sender == self.me:
+                self._routes.remove(to)
             return False
         finally:
             self._wakeups.touch(self._router)

@@ -1,5 +1,6 @@
 """The settings that a node passes to the keeper that it starts."""
 
+from meshflow.protocol.member import Gateway
 from meshflow.protocol.structs import Struct
 
 
@@ -42,3 +43,5 @@ class KeeperOptions(Struct):
     redis: RedisOptions = RedisOptions()
     lifetime_s: int = 0
     """That of its node. The keeper of a guest only forwards requests."""
+    via: tuple[Gateway, ...] = ()
+    """If its node has a gateway: that of `Member`, which begins with the node. Such a keeper only forwards too."""

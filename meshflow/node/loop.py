@@ -220,6 +220,10 @@ class NodeLoop:
         """Join the nodes at these addresses, unless they are members."""
         self._perform(self.node.membership.contact(addresses))
 
+    def rejoin(self, address: str) -> None:
+        """Contact the node at this address, even if it is known and counts as dead."""
+        self._perform(self.node.membership.join([address], self._now()))
+
     def send(self, messages: Sequence[Send]) -> None:
         """Send the messages of a poller."""
         self._perform(messages)
@@ -433,7 +437,7 @@ class NodeLoop:
         member = self.node.membership.members.get(node)
         direct = ticket._replace(host=self._blobs.host_of(node))
         if node != self.transport.me and member is not None and member.build >= FIRST_BUILD_WITH_STREAMS:
-            self._streams.reach(node, direct, then)
+            self._streams.reach(node, direct, then, is_closed=self.transport.is_forwarded(node))
         else:
             then(direct)
 
@@ -496,7 +500,7 @@ class NodeLoop:
                     self._answer_task(effect)
                 case Emit(event=event):
                     if isinstance(event, MemberJoined | MemberUpdated):
-                        self.transport.introduce(event.member.id, *event.member.addresses)
+                        self.transport.introduce(event.member.id, *event.member.addresses, via=event.member.via)
                     elif isinstance(event, RunFinished) and event.name:
                         self.on_run_end(event)
                     log_event(event, self.node.membership.me.build)

@@ -32,8 +32,10 @@ _STOP_S = 27.0
 def is_needed(me: Member, members: Sequence[Member], copies: int) -> bool:
     """Whether node `me`, which has no keeper, must start one. This is so if there are keepers, but too few for `copies`
     further copies of each key. All nodes come to the same result independently. Nodes on hosts without a keeper come
-    first. If nodes on one host have the same name, they may start one keeper too many. Guests hold no keys."""
-    is_used, members = any(each.is_keeper for each in members), [each for each in members if not each.is_guest]
+    first. If nodes on one host have the same name, they may start one keeper too many. Guests hold no keys, nor do
+    nodes behind a gateway."""
+    is_used = any(each.is_keeper for each in members)
+    members = [each for each in members if not each.is_guest and not each.via]
     keepers = [member for member in members if member.is_keeper]
     served, hosts = {(keeper.name, _host_of(keeper)) for keeper in keepers}, {keeper.host for keeper in keepers}
     free = [
@@ -147,9 +149,11 @@ class RedisService:
                 f"Redis clients need {' and '.join(missing)}; for the extra 'redis', {install_advice('redis')}"
             )
         listener = self._listener.fileno()
+        me = next((each for each in self._members() if each.id == self._me.id), self._me)
+        options = replace(self._options, listener=listener, via=me.as_gateway if me.via else ())
         async with side_process("services.keeper_process", grace_s=_STOP_S, pass_fds=[listener]) as side:
             try:
-                message = json.loads(await side.ask(replace(self._options, listener=listener)))
+                message = json.loads(await side.ask(options))
             except OSError:
                 code = side.process.returncode
                 raise UsageError(f"the process for Redis clients ended at once, with exit code {code}") from None

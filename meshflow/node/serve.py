@@ -29,17 +29,15 @@ from meshflow.core.node_settings import NodeSettings
 from meshflow.core.notices import TROUBLE
 from meshflow.core.upkeep.retention import RetentionSettings
 from meshflow.core.worker.worker_settings import WorkerSettings
-from meshflow.errors import MeshflowError, PeerError, UsageError
+from meshflow.errors import MeshflowError, UsageError
 from meshflow.event_log import log_problem
 from meshflow.ids import new_node_id
 from meshflow.interpreter.installed_packages import installed
 from meshflow.interpreter.python_version import PYTHON
 from meshflow.network.address import Address, addresses_to_try, parse_address, resolve
-from meshflow.network.client_connection import ClientConnection
 from meshflow.network.folder import RuntimeFolder, runtime_folder, state_folder, state_path
 from meshflow.network.key_ring import KeyRing
 from meshflow.network.limits import TransportSettings
-from meshflow.network.problems import Unreachable
 from meshflow.network.store_calls import StoreCalls
 from meshflow.network.transport import Transport
 from meshflow.node.folder_claims import ClaimTracker
@@ -53,12 +51,13 @@ from meshflow.node.share import Share, ShareOptions
 from meshflow.node.side_processes import SideProcesses
 from meshflow.node.store_contact import contact_store
 from meshflow.node.store_locator import GivenStore, StoreLocator, StoreOptions
+from meshflow.node.uplink import Contact, Uplink, first_to_answer, is_known_gateway, is_loopback, log_gateway
 from meshflow.processes.supervisor.launcher import raise_descriptor_limit
 from meshflow.processes.supervisor.pool import SupervisorSettings
 from meshflow.protocol import wire
-from meshflow.protocol.client_messages import AskStatus, Incident, NodeStatus
+from meshflow.protocol.client_messages import Incident, NodeStatus
 from meshflow.protocol.events import RunFinished
-from meshflow.protocol.member import Destination, Endpoints, Member, Status, upgrade_steps
+from meshflow.protocol.member import Destination, Endpoints, Gateway, Member, Status, upgrade_steps
 from meshflow.protocol.permits import CommandReport
 from meshflow.protocol.replicas import SET_PREFIX
 from meshflow.protocol.structs import Struct, field, replace
@@ -85,9 +84,6 @@ other nodes."""
 
 _NOTIFY_GRACE_S = 5.0
 """The time for the last traces of a node that stops, and then for its last notices."""
-
-_ASKED_SEEDS, _SEED_S = 8, 2.0
-"""So many seeds are asked for their versions, for at most this time."""
 
 _REGISTER_S = 60.0
 """The pause between two checks whether this node's entry in the runtime folder still exists."""
@@ -227,28 +223,27 @@ async def _serve(options: NodeOptions, share: Share, opened: ExitStack) -> int:
     ring = KeyRing(folder, state_path(options.mesh, os.environ), options.key_file or "")
     bind = _bind_address(options)
     ring.found.check_bind(resolve(bind))
-    options = replace(options, preset=options.preset or ("local" if resolve(bind).is_loopback else "lan"))
     locator = _store_locator(options, ring)
     opened.callback(locator.close)
     store_id, stored = await contact_store(locator.open_early, options.store_url)
     drop_early_child()
     local = [entry.address for entry in folder.peers()]
-    seeds = _seeds(bind, [*options.join, *local], [*stored, *locator.seeds])
-    me = new_node_id(random.SystemRandom())
-    key, *others = ring.keys
+    seeds = _seeds([*options.join, *local, *stored, *locator.seeds])
     limits = _limit_connections(options.transport)
-    _refuse_outdated(seeds, options.mesh, ring, limits)
-    toward = [str(parse_address(options.toward, 0)), *seeds] if options.toward else seeds
-    toward = toward and [*map(str, addresses_to_try(toward))]
-    transport = Transport(me, key, str(bind), limits, advertise=options.advertise or "", toward=toward, others=others)
-    member = _member(options, transport, share.capacity.text(options.slots, loop.time()))
+    ask = partial(first_to_answer, ring, limits)
+    seed = ask(seeds)
+    _refuse_outdated(seed, options.mesh)
+    transport = _open_transport(options, ring, limits, seeds)
+    via = _first_gateways(transport, seed, _seeds([*options.join, *local]))
+    options = replace(options, preset=options.preset or ("local" if resolve(bind).is_loopback and not via else "lan"))
+    member = replace(_member(options, transport, share.capacity.text(options.slots, loop.time())), via=via)
     member = replace(member, store_id=store_id, lifetime_s=share.lifetime_s, **locator.member_fields())
     claims = None if member.is_guest else _claim_tracker(options, ring)
     member = replace(member, folder_claims=claims.claims if claims else None)
     spool = FileSpool(lambda: state_folder(options.mesh, os.environ))
     node = _node(options, member, share, spool, loop.time())
 
-    borrow = partial(_borrow_store, node, ring, limits, options, locator)
+    borrow = partial(_borrow_store, node, transport, ring, limits, options, locator)
 
     def storage(on_state: Callable[[str], None]) -> StoreThread:
         return StoreThread(partial(locator.open, borrow), loop, locator.observe(on_state), locator.version)
@@ -272,6 +267,7 @@ async def _serve(options: NodeOptions, share: Share, opened: ExitStack) -> int:
         shell.start(
             [seed for seed in dict.fromkeys((*seeds, *options.former_peers)) if seed != member.address], member.slots
         )
+        _start_uplink(options, shell, ask, opened)
         moved = asyncio.Event()
         registering = loop.create_task(_stay_registered(folder, shell, moved, local, options.key_file))
         await asyncio.sleep(0)
@@ -284,7 +280,7 @@ async def _serve(options: NodeOptions, share: Share, opened: ExitStack) -> int:
             registering.cancel()
         shell.on_open_runs = None
         await asyncio.gather(redis.stop(), side_processes.close(), monitoring.finish_reading(_NOTIFY_GRACE_S))
-        folder.unregister(me)
+        folder.unregister(member.id)
         await shell.close(max(_CLOSE_GRACE_S, options.supervisor.kill_grace_s))
         shelf.close()
         spool.close()
@@ -370,35 +366,53 @@ def _bind_address(options: NodeOptions) -> Address:
     return bind if bind.port else replace(bind, port=options.former_port)
 
 
-def _seeds(bind: Address, current: Sequence[str], remembered: Sequence[str]) -> list[str]:
+def _seeds(addresses: Sequence[str]) -> list[str]:
     """The addresses at which to join. Names are resolved once, here. ZeroMQ would do it in the thread that serves every
     connection."""
-    seeds = [resolve(parse_address(seed)) for seed in (*current, *remembered)]
-    outer = [seed for seed in seeds[: len(current)] if not seed.is_loopback]
-    if outer and resolve(bind).is_loopback:
-        log_problem(
-            f"this node listens only on loopback, but joins a mesh at {outer[0]}; nodes of other hosts cannot reach it "
-            "unless you start it with --bind and an address of this host"
-        )
-    return [str(seed) for seed in seeds]
+    return [str(resolve(parse_address(seed))) for seed in addresses]
 
 
-def _refuse_outdated(seeds: Sequence[str], mesh: str, ring: KeyRing, limits: TransportSettings) -> None:
-    """Ask the first seed that answers for its members. Outdated nodes that come later are told to leave instead.
+def _refuse_outdated(seed: Contact | None, mesh: str) -> None:
+    """Check the members that a seed knows. Outdated nodes that come later are told to leave instead.
 
     Raises:
         UsageError: some are too old to work with this one.
     """
-    if not seeds:
-        return
-    (key, *others), first = ring.keys, Endpoints(None, (*dict.fromkeys(seeds),)[:_ASKED_SEEDS])
-    link = ClientConnection(new_node_id(random.SystemRandom()), key, first, limits, others=others)
-    with closing(link), suppress(Unreachable, PeerError):
-        link.send(AskStatus(0))
-        status = link.receive(_SEED_S)
-        members = status.members if isinstance(status, NodeStatus) else ()
-        if steps := upgrade_steps(each for each in members if not each.is_foreign_to(mesh)):
-            raise UsageError(steps)
+    members = () if seed is None else seed.status.members
+    if steps := upgrade_steps(each for each in members if not each.is_foreign_to(mesh)):
+        raise UsageError(steps)
+
+
+def _open_transport(options: NodeOptions, ring: KeyRing, limits: TransportSettings, seeds: Sequence[str]) -> Transport:
+    key, *others = ring.keys
+    toward = [str(parse_address(options.toward, 0)), *seeds] if options.toward else seeds
+    toward = toward and [*map(str, addresses_to_try(toward))]
+    me = new_node_id(random.SystemRandom())
+    bind = str(_bind_address(options))
+    return Transport(me, key, bind, limits, advertise=options.advertise or "", toward=toward, others=others)
+
+
+def _first_gateways(transport: Transport, seed: Contact | None, seeds: Sequence[str]) -> tuple[Gateway, ...]:
+    """The `via` with which a node begins. `seed` is the one of `seeds` that has answered."""
+    if seed is not None and is_known_gateway(seed, transport.address):
+        log_gateway(seed)
+        transport.use_gateway(seed.member.id, seed.address)
+        return seed.member.as_gateway
+    outer = [each for each in seeds if not parse_address(each).is_loopback]
+    if seed is not None and outer and is_loopback(transport.address):
+        log_problem(
+            f"this node listens only on loopback, but joins a mesh at {outer[0]}; nodes of other hosts cannot reach it "
+            "unless you start it with --bind and an address of this host"
+        )
+    return ()
+
+
+def _start_uplink(
+    options: NodeOptions, shell: NodeLoop, ask: Callable[[Sequence[str]], Contact | None], opened: ExitStack
+) -> None:
+    if options.join or shell.node.membership.me.via:
+        uplink = Uplink(shell, _seeds(options.join), ask)
+        opened.callback(asyncio.create_task(uplink.run()).cancel)
 
 
 def _redis_service(
@@ -496,19 +510,24 @@ def _follow_host(shell: NodeLoop, locator: StoreLocator, moved: asyncio.Event) -
 
 
 def _borrow_store(
-    node: Node, ring: KeyRing, limits: TransportSettings, options: NodeOptions, locator: StoreLocator
+    node: Node,
+    transport: Transport,
+    ring: KeyRing,
+    limits: TransportSettings,
+    options: NodeOptions,
+    locator: StoreLocator,
 ) -> Store:
     """The store of another node."""
     detour, is_alive = partial(_detour, node), partial(_is_alive, node)
     calls = StoreCalls(lambda: ring.keys, limits, mesh=options.mesh, detour=detour, is_alive=is_alive)
-    return RemoteStore(calls, lambda: _holders(node, (*options.join, *locator.seeds)))
+    return RemoteStore(calls, lambda: _holders(node, (*options.join, *locator.seeds), transport.gateway_address))
 
 
-def _holders(node: Node, join: Sequence[str]) -> list[Destination]:
+def _holders(node: Node, join: Sequence[str], entry: str = "") -> list[Destination]:
     """The addresses at which the store of the mesh may be reached: those of members that have it, or else the seeds of
     this node. Members without the store are left out. Otherwise, while the node with the store is away, such nodes
-    would send each other requests in circles."""
-    if holders := [member.destination for member in node.membership.alive() if member.has_store]:
+    would send each other requests in circles. `entry` is the address of this node's gateway."""
+    if holders := [member.destination_from(entry) for member in node.membership.alive() if member.has_store]:
         return holders
     borrowers = {
         each for member in node.membership.members.values() if not member.has_store for each in member.addresses

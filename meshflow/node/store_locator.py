@@ -188,6 +188,9 @@ class StoreLocator:
         """Follow the store, and inform the manager of the replica. Must be called about once per second."""
         if not self._is_automatic:
             return
+        if node.membership.me.via and self._options.is_joining:
+            self._location = Location()  # It borrows the store, and holds no replica.
+            return
         members = node.membership.nodes()
         with suppress(MeshflowError, OSError):  # The disk may be full for a while. The gossip knows the location too.
             self._follow(members)

@@ -12,6 +12,11 @@ from meshflow.version import OLDEST_BUILD
 MAX_FURTHER_HOSTS = 7
 """The most further addresses of a member that are announced and tried."""
 
+FIRST_BUILD_WITH_GATEWAYS = 11
+
+MAX_GATEWAYS = 3
+"""The most gateways between a member and those that reach each other directly."""
+
 MANAGEMENT_QUEUES = ("workflow", "dag")
 """The default queues of workflow runs and dag runs."""
 
@@ -105,9 +110,18 @@ class Endpoints(NamedTuple):
     node: NodeId | None
     """None: any node."""
     addresses: tuple[str, ...]
+    gateways: tuple[str, ...] = ()
+    """The addresses of nodes that pass messages on to `node`. They are tried too."""
 
     def __str__(self) -> str:
         return self.addresses[0]
+
+
+class Gateway(NamedTuple):
+    """A node through which a member is reached (`network/forwarding.py`)."""
+
+    node: NodeId
+    addresses: tuple[str, ...]
 
 
 Destination = str | Endpoints
@@ -169,6 +183,8 @@ class Member(Struct, tag=46):
     """The minor version of its Python: `3.11`. Empty: unknown."""
     client_folders: tuple[HostPath, ...] = ()
     """The folders that clients serve through this node (`node/client_folders.py`)."""
+    via: tuple[Gateway, ...] = ()
+    """If others cannot connect to it: its gateway, then the gateway of that one, and so on."""
 
     @property
     def addresses(self) -> tuple[str, ...]:
@@ -180,7 +196,19 @@ class Member(Struct, tag=46):
     @property
     def destination(self) -> Destination:
         """Where others connect to."""
+        if self.via:
+            gateways = [address for gateway in self.via for address in gateway.addresses]
+            return Endpoints(self.id, self.addresses, (*dict.fromkeys(gateways),))
         return Endpoints(self.id, self.addresses) if self.further_hosts else self.address
+
+    def destination_from(self, entry: str) -> Destination:
+        """The same for somebody who reaches only the node at the address `entry`; empty: it reaches all."""
+        return Endpoints(self.id, (entry,), (entry,)) if entry else self.destination
+
+    @property
+    def as_gateway(self) -> tuple[Gateway, ...]:
+        """The `via` of a member that has this one as its gateway."""
+        return (Gateway(self.id, self.addresses), *self.via)
 
     @property
     def node_name(self) -> str:
@@ -200,7 +228,7 @@ class Member(Struct, tag=46):
     @property
     def may_own(self) -> bool:
         """Whether it takes on runs and schedules."""
-        return not self.is_draining and not self.is_guest
+        return not self.is_draining and not self.is_guest and not self.via
 
     @property
     def pool_queues(self) -> list[str]:

@@ -107,7 +107,9 @@ def _build_keeper(options: KeeperOptions, loop: asyncio.AbstractEventLoop) -> Ke
     transport = Transport(me, key, bind, advertise=options.advertise, toward=options.seeds, others=others)
     name, host = keeper_name(options.name), socket.gethostname()
     member = Member(me, transport.address, name=name, host=host, pid=os.getpid(), has_store=False, is_keeper=True)
-    member = replace(member, lifetime_s=options.lifetime_s, further_hosts=transport.further_hosts())
+    member = replace(member, lifetime_s=options.lifetime_s, further_hosts=transport.further_hosts(), via=options.via)
+    if options.via:
+        transport.use_gateway(options.via[0].node, options.seeds[0])
     membership = Membership(member, PRESETS[options.preset], rng)
     redis = options.redis
     settings = Settings(
@@ -125,7 +127,9 @@ def _build_keeper(options: KeeperOptions, loop: asyncio.AbstractEventLoop) -> Ke
 
     def open_() -> Store:
         if is_borrowing():
-            holders = (member.destination for member in membership.alive() if member.has_store)
+            holders = (
+                each.destination_from(transport.gateway_address) for each in membership.alive() if each.has_store
+            )
             return RemoteStore(StoreCalls(lambda: ring.keys), lambda: [*holders] or list(options.seeds))
         return open_store(options.store_url, state_folder(options.mesh, os.environ) / EMBEDDED_FILE)
 
@@ -139,7 +143,7 @@ def _build_keeper(options: KeeperOptions, loop: asyncio.AbstractEventLoop) -> Ke
     host = parse_address(transport.address).host if is_everywhere else options.host
     address = f"{host}:{redis.port}" if options.host else ""
     storage = StoreThread(open_, loop, on_state, is_borrowing)
-    own = Keeper(me, "" if options.lifetime_s else voter.name, address)
+    own = Keeper(me, "" if options.lifetime_s or options.via else voter.name, address)
     keeper = KeeperLoop(membership, own, settings, voter, transport, storage, ring, loop, redis.copies)
     keeper.start(options.seeds)
     return keeper

@@ -326,14 +326,14 @@ class Blobs:
         """A node with the store and several networks, if there is no connection to this node. Nodes with the store ask
         no others, so that no two wait for each other."""
         is_connected = self._node.has_caller(node) or self._transport.address_in_use(node) is not None
-        if self._node.membership.me.has_store or is_connected:
+        if self._node.membership.me.has_store or is_connected or self._transport.is_forwarded(node):
             return NO_NODE
         gateways = (each.id for each in self._node.membership.nodes() if each.has_store and each.further_hosts)
         return next((each for each in gateways if each != node), NO_NODE)
 
     def has_detour(self, node: NodeId) -> bool:
         """Whether messages reach this node only through another one."""
-        return node in self._node.membership.links.detours
+        return node in self._node.membership.links.detours or self._transport.is_forwarded(node)
 
     def send(self, node: NodeId, message: AskBlob | BlobAt | Watched) -> None:
         """Send a message, which may get lost."""

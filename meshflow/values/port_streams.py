@@ -77,8 +77,11 @@ class PortStreams:
         self._allowed_until = {each: until for each, until in self._allowed_until.items() if until > now}
         self._allowed_until[port] = now + SILENCE_S
 
-    def reach(self, peer: NodeId, ticket: Ticket, then: Callable[[Ticket], object]) -> None:
-        """`then` gets this ticket if its port accepts connections from here, and otherwise that of `forward`."""
+    def reach(self, peer: NodeId, ticket: Ticket, then: Callable[[Ticket], object], *, is_closed: bool = False) -> None:
+        """`then` gets this ticket if its port accepts connections from here, and otherwise that of `forward`.
+        `is_closed`: it is known that the port does not."""
+        if is_closed:
+            self._closed_until[peer] = self._loop.time() + CLOSED_S
         probe = self._loop.create_task(self._reach(peer, ticket, then))
         self._probes.add(probe)
         probe.add_done_callback(self._probes.discard)

@@ -297,7 +297,7 @@ def _store_hosts(living: Sequence[Member], replication: Replication | None) -> l
         return _replica_problems(replication)
     store_hosts = sorted({member.host for member in living if member.has_store})
     others = sorted(
-        {member.host for member in living if not member.has_store and not member.is_guest} - set(store_hosts)
+        {member.host for member in living if not (member.has_store or member.is_guest or member.via)} - set(store_hosts)
     )
     if not others:
         return []

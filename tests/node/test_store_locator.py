@@ -11,5 +11,5 @@ def test_the_last_node_still_follows_the_store_after_it_has_left_the_mesh(tmp_pa
     locator = StoreLocator(StoreOptions(), tmp_path, lambda: tmp_path, ring=None)
     assert not locator.is_borrowing
     note_location(tmp_path, Location(generation=2))
-    locator.poll(SimpleNamespace(membership=SimpleNamespace(nodes=list)))
+    locator.poll(SimpleNamespace(membership=SimpleNamespace(nodes=list, me=SimpleNamespace(via=()))))
     assert locator.is_borrowing

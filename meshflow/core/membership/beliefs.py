@@ -299,7 +299,7 @@ class Beliefs:
             # It speaks from there now, so whoever had this address before is gone. Hearsay would not do: it might be
             # the old member of whom we hear late. Nor would one of several addresses, which other hosts may have too.
             for old in self.view.at_address(record.address):
-                if old.id != self._my_id and old.addresses == record.addresses:
+                if old.id != self._my_id and _has_same_port(old, record):
                     effects += self._become_gone(old.id, old.incarnation, Status.DEAD, now, is_replaced=True)
         return [*effects, *self._become_alive(record, now)]
 
@@ -393,6 +393,12 @@ class Beliefs:
         self._contact_at.pop(member, None)
         self.deaf.pop(member, None)
         self.relayed_at.pop(member, None)
+
+
+def _has_same_port(one: Member, other: Member) -> bool:
+    """Behind a gateway, an address is a private one, which another host may have too."""
+    is_private = bool(one.via or other.via)
+    return one.addresses == other.addresses and (one.host == other.host or not is_private)
 
 
 class LocalHealth:

@@ -40,7 +40,7 @@ from meshflow.errors import UsageError
 from meshflow.ids import NodeId
 from meshflow.moved import former_names
 from meshflow.protocol.effects import Effect, Send, SendTo
-from meshflow.protocol.member import FolderClaims, HostPath, Member, PoolOffer, Status
+from meshflow.protocol.member import FolderClaims, Gateway, HostPath, Member, PoolOffer, Status
 from meshflow.protocol.messages import (
     Gossip,
     MembershipMessage,
@@ -111,6 +111,7 @@ class MemberFields(TypedDict, total=False):
     client_folders: tuple[HostPath, ...]
     limits: tuple[str, ...]
     folder_claims: FolderClaims | None
+    via: tuple[Gateway, ...]
 
 
 @former_names(heard_from="note_contact")

@@ -61,6 +61,8 @@ def record_length(record: Member) -> int:
     texts = (record.id, record.address, record.name, record.host, record.store, record.mesh, *record.queues)
     texts += (record.software, record.ailment[_AILMENT_LENGTH:], *(f"{host} " for host in record.further_hosts))
     texts += (*record.limits, record.python, *map(str, record.client_folders))
+    for gateway in record.via:
+        texts += (f"{gateway.node} ", *(f"{each} " for each in gateway.addresses))
     if record.replica is not None:
         texts += (record.replica.replica, *(f"{each} " for each in record.replica.admitted))
     for pool in record.pools:

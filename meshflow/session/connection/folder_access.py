@@ -52,7 +52,7 @@ def ticket_for(mesh: Mesh, folder: BoundFolder) -> Ticket:
     problem = f"the folder {folder} cannot be reached, because no node of {folder.server} answers"
     server = server_of(folder.place, mesh.living())
     for member in server.nodes(mesh.living()):
-        with suppress(MeshflowError), closing(mesh.dial(member.destination)) as link:
+        with suppress(MeshflowError), closing(mesh.dial(mesh.destination_of(member))) as link:
             answer = ask(link, lambda number: ticket_request(number, folder, server), _ANSWER_S)
             if isinstance(answer, FolderAnswer) and answer.ticket is not None:
                 return _reachable(mesh, member, answer.ticket._replace(host=parse_address(link.address).host))
@@ -66,7 +66,7 @@ def _reachable(mesh: Mesh, member: Member, ticket: Ticket) -> Ticket:
     if member.build < FIRST_BUILD_WITH_STREAMS:
         address = parse_address(mesh.route.local_address(str(Address(ticket.host, ticket.port))))
         return ticket._replace(host=address.host, port=address.port)
-    if not mesh.route.is_remote:
+    if not (mesh.route.is_remote or mesh.route.entry or member.via):
         with suppress(OSError), socket.create_connection((ticket.host, ticket.port), CONNECT_S):
             return ticket
     return _forward(mesh.start_loop(), member.id, ticket)

@@ -79,7 +79,7 @@ def _ask_inspector(mesh: Mesh, node: Member, wanted: Sequence[Dependency]) -> An
     """Those of version 0.2 end when they get this request."""
     answers: Answers = {}
     try:
-        with closing(mesh.dial(node.destination)) as link:
+        with closing(mesh.dial(mesh.destination_of(node))) as link:
             if ask(link, AskStatus, _GREETING_S) is None:
                 raise PeerError("it does not answer")
             for start in range(0, len(wanted), _AT_ONCE):

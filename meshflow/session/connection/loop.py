@@ -55,7 +55,7 @@ from meshflow.protocol.blob_messages import AskBlob, BlobAt
 from meshflow.protocol.client_messages import AskStatus, NodeStatus, StoreAnswers, Watched
 from meshflow.protocol.effects import Effect, Send
 from meshflow.protocol.folders import AskFolder
-from meshflow.protocol.member import Member, Status
+from meshflow.protocol.member import Endpoints, Member, Status
 from meshflow.protocol.messages import Message
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.stream_messages import NO_PORT, StreamMessage
@@ -352,11 +352,13 @@ class ClientLoop:
             def send(node: NodeId, message: Message) -> None:
                 self._transfer_messages.append(Send(node, message))
 
-            is_remote = self._route.is_remote
-            self._transfers = Transfers(self._me, self._uploads.find, self._host_of, send, is_remote=is_remote)
+            self._transfers = Transfers(self._me, self._uploads.find, self._host_of, send, self._is_forwarded)
             self._transfers_number = self._poll.register_selector(self._transfers.selector)
         self._is_step_due = True
         return self._transfers
+
+    def _is_forwarded(self, node: NodeId) -> bool:
+        return self._route.is_remote or self._connections.has_gateways(node)
 
     def _host_of(self, node: NodeId) -> str:
         with suppress(BadAddress):
@@ -750,9 +752,13 @@ class ClientLoop:
         for node in [node for node in self._addresses if node not in alive]:
             self._connections.forget(Target(self._addresses.pop(node), node))
             self._heard_at.pop(node, None)
-        self._addresses.update((node, member.address) for node, member in alive.items())
-        for member in (each for each in self._members if each.further_hosts):
-            self._connections.set_further(Target(member.address, member.id), member.addresses[1:])
+        for member in self._members:
+            destination = member.destination_from(self._route.entry)
+            self._addresses[member.id] = str(destination)
+            if isinstance(destination, Endpoints):
+                target = Target(str(destination), member.id)
+                self._connections.set_further(target, destination.addresses[1:])
+                self._connections.set_gateways(target, destination.gateways)
         host = None if self._route.is_remote else socket.gethostname()
         self._caller.lease_supply.set_local([member.id for member in self._members if member.host == host])
         self._caller.set_members(self._members)

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Protocol
 from meshflow.errors import PeerError, StoreError, StoreUnavailable, UsageError
 from meshflow.ids import NodeId, RunId
 from meshflow.moved import former_names
+from meshflow.network.address import parse_address, resolve
 from meshflow.network.limits import TransportSettings
 from meshflow.network.problems import ConnectionLost, Silent, Unreachable, WrongKey
 from meshflow.protocol.client_messages import (
@@ -32,7 +33,7 @@ from meshflow.protocol.client_messages import (
     NodeStatus,
     Watched,
 )
-from meshflow.protocol.member import Destination, Member, Status, upgrade_steps
+from meshflow.protocol.member import FIRST_BUILD_WITH_GATEWAYS, Destination, Member, Status, upgrade_steps
 from meshflow.protocol.messages import Message
 from meshflow.protocol.records import Value
 from meshflow.protocol.requests import Answer, FindFile, ListNodes, PutFile, RegisterNode, Request
@@ -252,12 +253,17 @@ class Mesh:
         """A clone that begins at a node with the store, because each other node would have to pass the requests on."""
         mesh, host = self.clone(), socket.gethostname()
         if holders := [each for each in self.living() if each.has_store]:
-            mesh._use(min(holders, key=lambda each: (each.status is not Status.ALIVE, each.host != host)).destination)
+            holder = min(holders, key=lambda each: (each.status is not Status.ALIVE, each.host != host))
+            mesh._use(self.destination_of(holder))
         return mesh
 
     def dial(self, address: Destination) -> Link:
         """A link of the caller's own to one node. Any thread may call this."""
         return self._dial(address)
+
+    def destination_of(self, member: Member) -> Destination:
+        """What this client dials for a member."""
+        return member.destination_from(self.route.entry)
 
     def addresses(self) -> Sequence[Destination]:
         """The addresses at which this client looks for its first node."""
@@ -394,7 +400,7 @@ class Mesh:
     def drain(self, member: Member) -> bool:
         """Ask a node to finish its tasks and leave. Returns whether it has agreed."""
         number = self._next_number()
-        link = self._dial(member.destination)
+        link = self._dial(self.destination_of(member))
         try:
             link.send(Drain(number))
             return isinstance(self._answer(link, number), Draining)
@@ -413,7 +419,7 @@ class Mesh:
             for start in range(0, len(members), _AT_ONCE):
                 self._collect(links, number, answers, _POLL_S)
                 for member in members[start : start + _AT_ONCE]:
-                    links[member.id] = self._dial(member.destination)
+                    links[member.id] = self._dial(self.destination_of(member))
                     links[member.id].send(ask(member, number))
             self._collect(links, number, answers, min(self._timeout_s, max_s))
         finally:
@@ -516,7 +522,9 @@ class Mesh:
 
     def _known_addresses(self) -> list[Destination]:
         """The addresses of possible nodes, the current one first."""
-        members = (each.destination if place < _AT_ONCE else each.address for place, each in enumerate(self.living()))
+        members = (
+            self.destination_of(each) if place < _AT_ONCE else each.address for place, each in enumerate(self.living())
+        )
         known = [self._address, *members, *self._addresses()]
         return list(dict.fromkeys(address for address in known if address))
 
@@ -540,6 +548,8 @@ class Mesh:
                         continue
                     if isinstance(status, NodeStatus):
                         self._update_members(status)
+                        if isinstance(address, str) or not address.gateways:
+                            self.route.entry = link.address if _is_only_entry(status.member, link.address) else ""
                         chosen = self._prefer_manager(address, waiting)
                         return chosen, links[chosen]
             raise _connection_error(list(links), problems, self._timeout_s, self._advice())
@@ -594,6 +604,16 @@ class Mesh:
     def _next_number(self) -> int:
         self._number += 1
         return self._number
+
+
+def _is_only_entry(member: Member, address: str) -> bool:
+    """Whether a client that has reached a node at this address cannot connect to the others. That is so beside a node
+    that needs a gateway itself, and at a forwarded port, as with `ssh -L`."""
+    if member.via:
+        return True
+    if address in member.addresses or member.host == socket.gethostname() or member.build < FIRST_BUILD_WITH_GATEWAYS:
+        return False
+    return resolve(parse_address(address)).is_loopback
 
 
 def _connection_error(

@@ -20,6 +20,8 @@ class Route:
     def __init__(
         self, addresses: Callable[[], Sequence[str]] = list, keys: Callable[[], Sequence["MeshKey"]] = tuple
     ) -> None:
+        self.entry = ""
+        """The address of the only node that this client reaches, which passes its messages on; empty: none."""
         self._find_addresses = addresses
         self._find_keys = keys
 

@@ -18,9 +18,11 @@ class RoutedLink(ClientConnection):
         ends = address if isinstance(address, Endpoints) else Endpoints(None, (address,))
         self._route = route
         self._name = str(address)
-        self._addresses = {route.local_address(each): each for each in ends.addresses}
+        self._addresses = {route.local_address(each): each for each in (*ends.addresses, *ends.gateways)}
         key, *others = route.keys()
-        local = Endpoints(ends.node, tuple(self._addresses))
+        local = Endpoints(
+            ends.node, tuple(map(route.local_address, ends.addresses)), tuple(map(route.local_address, ends.gateways))
+        )
         super().__init__(new_node_id(random.SystemRandom()), key, local, settings, others=others)
 
     @property

@@ -28,8 +28,8 @@ _MAX_FILES = 128
 
 
 class Transfers:
-    """The transfers of the client `me`. `find_upload` returns its own blobs. `host_of` and `send` are those of an
-    `ExchangeHost`. `is_remote` is that of its route."""
+    """The transfers of the client `me`. `find_upload` returns its own blobs. `host_of`, `send` and `has_detour` are
+    those of an `ExchangeHost`."""
 
     def __init__(
         self,
@@ -37,15 +37,14 @@ class Transfers:
         find_upload: Callable[[str], MemoryFile | None],
         host_of: Callable[[NodeId], str],
         send: Callable[[NodeId, Message], None],
-        *,
-        is_remote: bool,
+        has_detour: Callable[[NodeId], bool],
     ) -> None:
         self._me = me
         self._run = calls_of(me)
         self._find_upload = find_upload
         self._host_of = host_of
         self._send = send
-        self._is_remote = is_remote
+        self._has_detour = has_detour
         self.selector = selectors.DefaultSelector()
         """Something in it is ready when `step` has work. Unless the transfers are idle, that must also be called
         regularly."""
@@ -124,8 +123,8 @@ class Transfers:
         return self._host_of(node)
 
     def has_detour(self, node: NodeId) -> bool:
-        """Whether ssh passes on the messages."""
-        return self._is_remote
+        """Whether ssh or a gateway passes on the messages."""
+        return self._has_detour(node)
 
     def gateway_to(self, node: NodeId) -> NodeId:
         """None is needed: a client reaches the nodes that make its calls."""
