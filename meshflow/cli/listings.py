@@ -18,6 +18,7 @@ from meshflow.session.runs.summary import RunSummary, summary_of_record
 from meshflow.views.forecast import time_left
 
 if TYPE_CHECKING:
+    from meshflow.protocol.member import Member
     from meshflow.views.nodes import NodeReport, Problem
     from meshflow.views.pools import PoolReport
     from meshflow.views.replicas import Replication
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
 
 def node_table(reports: Sequence["NodeReport"]) -> None:
     """Print the nodes."""
+    names = {report.member.id: report.member.name for report in reports}
     rows = [
         [
             report.member.name or report.member.id,
@@ -35,7 +37,7 @@ def node_table(reports: Sequence["NodeReport"]) -> None:
             _count(report, "done"),
             _count(report, "owned"),
             seconds(report.status.uptime_s) if report.status else "",
-            report.member.address,
+            _address(report.member, names),
             _resources(report),
         ]
         for report in reports
@@ -44,6 +46,11 @@ def node_table(reports: Sequence["NodeReport"]) -> None:
     for report in reports:
         if report.status is not None and report.status.store_error:
             hint(f"! {report.member.name}: {report.status.store_error}")
+
+
+def _address(member: "Member", names: Mapping[NodeId, str]) -> str:
+    """That of a node behind a gateway would lead nowhere."""
+    return f"via {names.get(member.via[0].node, 'a node that is gone')}" if member.via else member.address
 
 
 def pool_table(reports: Sequence["PoolReport"]) -> None:

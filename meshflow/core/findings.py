@@ -97,6 +97,11 @@ class Site(Struct, frozen=False):
         return self.member.addresses[1:] if self.member else ()
 
     @property
+    def has_gateway(self) -> bool:
+        """Whether it is a node that needs no connection to or from any host but its gateway."""
+        return bool(self.member and self.member.via)
+
+    @property
     def runs_tasks(self) -> bool:
         """Whether it does, or a node with the default queues would."""
         return not self.is_client and (not self.member or any(q not in ("workflow", "dag") for q in self.member.queues))

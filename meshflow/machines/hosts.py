@@ -12,15 +12,14 @@ import shlex
 import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, suppress
 from urllib.parse import quote
 
 from meshflow.config.config import Config, store_url
 from meshflow.environments.packages import builds
 from meshflow.errors import MeshflowError, UsageError
-from meshflow.ids import NodeId
 from meshflow.interpreter.python_version import PYTHON
-from meshflow.machines import environment, node_process, packages, roster, succession, user_service
+from meshflow.machines import environment, node_process, packages, roster, succession, tunnel_end, tunnels, user_service
 from meshflow.machines.kept_node import changed, option_value, start_node
 from meshflow.machines.local_node import (
     LocalNode,
@@ -33,17 +32,17 @@ from meshflow.machines.local_node import (
     member_at,
     place_words,
 )
+from meshflow.machines.node_status import status_at, status_on
 from meshflow.machines.ssh import find_environment
 from meshflow.machines.visits import Visit, keys_in, on_all, on_each, other_hosts, spread_roster
 from meshflow.network.address import Address, parse_address
 from meshflow.network.folder import runtime_folder, state_path
 from meshflow.network.problems import WrongKey
 from meshflow.network.ssh import SshError, SshSession, check_host
-from meshflow.protocol.client_messages import AskStatus, NodeStatus
-from meshflow.protocol.member import Member, Status
+from meshflow.protocol.client_messages import NodeStatus
+from meshflow.protocol.member import FIRST_BUILD_WITH_GATEWAYS, Member, Status
 from meshflow.protocol.replicas import SET_PREFIX
 from meshflow.protocol.structs import Struct
-from meshflow.session.connection.connect import open_mesh
 from meshflow.store.open import is_mongo
 from meshflow.version import BUILD, __version__
 from meshflow.views.replicas import missing_majority
@@ -54,6 +53,7 @@ Notify = Callable[[str], None]
 _NODE = ("-P", "-m", "meshflow", "node")
 _JOIN_S = 15.0
 _POLL_S = 0.05
+_RETRY_S = 0.25
 
 
 class Request(Struct):
@@ -85,13 +85,8 @@ class HostNode(Struct):
 
     member: Member
     is_new: bool
-
-
-def status_at(config: Config, address: str) -> NodeStatus | None:
-    """The state of the node at this address. None: no node with the key of this host answers."""
-    with closing(open_mesh(config.settings, address)) as mesh:
-        answers = mesh.ask_each([Member(NodeId(""), address)], lambda _, number: AskStatus(number))
-    return next((each for each in answers.values() if isinstance(each, NodeStatus)), None)
+    has_got_key: bool = False
+    """Whether its host was added to the mesh just now."""
 
 
 def start_hosts(
@@ -126,7 +121,9 @@ def start_hosts(
 
         def join(host: str) -> HostNode:
             if isinstance(each := found[host], Member):
-                return HostNode(_await_member(config, each.address, local) or _refuse_apart(each), is_new=False)
+                return HostNode(
+                    _await_member(config, each.host, each.address, local) or _refuse_apart(each), is_new=False
+                )
             return hosts[host].start(local)
 
         results = on_each([host for host, each in found.items() if isinstance(each, _Host | Member)], join)
@@ -139,6 +136,8 @@ def start_hosts(
         spread_roster(mesh, rest, gone)
     if local.is_new and not local.member.has_store and roster.survey(mesh, local_folder(mesh))["has_own_runs"]:
         notify(_former_runs_note("this host"))
+    if added := [host for host, each in results.items() if isinstance(each, HostNode) and each.has_got_key]:
+        notify(f"note: the mesh key is now on {', '.join(added)} too; whoever has it can run code on all nodes")
     if problem := _store_problem(config, local.member):
         notify(f"warning: {problem}")
     return local, {host: (failed | results)[host] for host in found if host in failed | results}
@@ -156,7 +155,7 @@ def _find_host(config: Config, host: str, opened: ExitStack, notify: Notify) -> 
     mesh, hint = config.settings.mesh.name, f"type there: meshflow up; if it is gone: meshflow down --forget {host}"
     name = other_hosts(mesh)[host]
     try:
-        for address in roster.read(mesh)[name]["addresses"][:1]:
+        for address in () if tunnels.read(mesh, name) else roster.read(mesh)[name]["addresses"][:1]:
             if member := member_at(config, address):
                 return member
     except WrongKey:
@@ -194,10 +193,11 @@ def _note_local(mesh: str, member: Member, hosts: Sequence[str]) -> None:
     roster.add(mesh, {name: {"word": user + entry["word"], "python": python, "addresses": [*member.addresses]}})
 
 
-def _await_member(config: Config, address: str, local: LocalNode) -> Member | None:
-    """The node at this address, when it answers this host, and the node here knows it. None: this does not happen."""
+def _await_member(config: Config, host: str, address: str, local: LocalNode) -> Member | None:
+    """The node of this host and address, when it answers this host, and the node here knows it. None: this does
+    not happen."""
     give_up_at = time.monotonic() + _JOIN_S
-    while (status := status_at(config, address)) is not None and time.monotonic() < give_up_at:
+    while (status := status_on(config, host, address)) is not None and time.monotonic() < give_up_at:
         if status.member.is_draining:
             raise UsageError("its node is draining; repeat this when it has ended")
         here = status_at(config, local.member.address)
@@ -206,6 +206,14 @@ def _await_member(config: Config, address: str, local: LocalNode) -> Member | No
             return status.member
         time.sleep(_POLL_S)
     return None
+
+
+def _check_gateway(local: Member) -> None:
+    if local.build < FIRST_BUILD_WITH_GATEWAYS:
+        raise UsageError(
+            "it and this host cannot connect to each other, and the node here is too old to be its gateway; upgrade "
+            "that node: meshflow up --restart"
+        )
 
 
 def _refuse_apart(member: Member) -> Member:
@@ -275,6 +283,7 @@ class _Host:
         self._options = changed(self._kept.get("options", ()), request.words)
         self.address = self._session.call(node_process.ssh_address)
         """The address at which ssh has reached it; empty: unknown."""
+        self._host_name = self._session.call(succession.host_name)
         self._nodes = self._running_nodes()
         if visit.name.startswith("@") and "words" not in self._kept and not self._nodes:
             self._kept["words"] = _words_of_first_node(visit)
@@ -313,6 +322,8 @@ class _Host:
         Raises:
             MeshflowError: it does not start or join. A node that was started is then stopped.
         """
+        if self._kept and (tunnel := tunnels.read(self._mesh, self.visit.name)):
+            self._open_tunnel(tunnel.port)
         if self._kept and not keys_in(self.visit.kept) & keys_in({"keys": local.key_file.read_text("utf-8")}):
             self._give_keys(local)
         if nodes := self._nodes or self._running_nodes():  # It may be this host.
@@ -320,29 +331,45 @@ class _Host:
             if self._kept and (self.visit.name in roster.read(self._mesh) or not self.visit.name.startswith("@")):
                 self._note(member.addresses)
             return HostNode(member, is_new=False)
-        words = self._words(local)
         self._note(roster.read(self._mesh).get(self.visit.name, {}).get("addresses", ()))
         try:
-            member = self._await_member(self._start_node(local, words), local)
+            member = self._await_member(self._start_node(local, self._words(local)), local)
         except MeshflowError:
             with suppress(SshError):
                 self._session.call(node_process.stop, self._folder)
                 if not self._kept:
+                    tunnels.close(self._mesh, self.visit.name)
                     self._session.call(node_process.remove, self._folder, self._mesh)
                     roster.forget(self._mesh, [self.visit.name])
             raise
         self._note(member.addresses)
         self.visit.belongs = True
+        if not self._kept and member.via:
+            way = "an ssh tunnel" if self._has_tunnel else "the node here"
+            self._notify(f"note: {self._name} is reached through {way}, so its work pauses while this host is off")
         if not self._kept and self.visit.kept["has_own_runs"] and not member.has_store:
             self._notify(_former_runs_note(self._name))
-        return HostNode(member, is_new=True)
+        return HostNode(member, is_new=True, has_got_key=not self._kept)
+
+    @property
+    def _has_tunnel(self) -> bool:
+        return tunnels.read(self._mesh, self.visit.name) is not None
+
+    def _open_tunnel(self, port: int) -> Address:
+        """The address there that leads to the node here. The port 0 stands for any."""
+        python = self._python or self._kept.get("python", "")
+        tunnel = tunnels.Tunnel(self._mesh, self.visit.name, self._name, python, self._folder, port)
+        return Address(tunnel_end.LOOPBACK, tunnels.ensure(tunnel))
 
     def _give_keys(self, local: LocalNode) -> None:
         keys, keys_at = local.key_file.read_text("utf-8"), local.key_file.stat().st_mtime
         self._session.call(roster.give_keys, self._folder, self._kept, keys, keys_at)
         give_up_at = time.monotonic() + _JOIN_S
-        while self._nodes and status_at(self._config, self._nodes[0]) is None and time.monotonic() < give_up_at:
+        while self._nodes and self._status(self._nodes[0]) is None and time.monotonic() < give_up_at:
             time.sleep(_POLL_S)  # A node reads its key file once a second.
+
+    def _status(self, address: str) -> NodeStatus | None:
+        return status_on(self._config, self._host_name, address)
 
     def _words(self, local: LocalNode) -> list[str]:
         name = self._request.name_on(self._name)
@@ -355,9 +382,12 @@ class _Host:
             is_ready = member.status is Status.ALIVE and not member.is_draining
             if is_ready and member.further_hosts and member.address in addresses:  # That may be in another network.
                 return member
+        own = self._session.call(node_process.running, self._folder)
+        if own and self._has_tunnel:
+            return self._await_member(own["address"], local)
         is_here = is_loopback(local.member.address)
         for address in (each for each in addresses if is_here or not is_loopback(each)):
-            if status_at(self._config, address) is not None:
+            if self._status(address) is not None:
                 return self._await_member(address, local)
         raise UsageError(
             f"it has a node at {addresses[0]} that cannot be reached from here, or is of another mesh with the name "
@@ -368,7 +398,11 @@ class _Host:
         """The options that say where its node listens, and which address it joins."""
         seed, further = parse_address(local.member.address), local.member.further_hosts
         if not is_loopback(str(seed)):
-            reached, host = self._session.call(node_process.route_to, [seed.host, *further], seed.port)
+            route = self._session.call(node_process.route_to, [seed.host, *further], seed.port)
+            if route is None:
+                _check_gateway(local.member)
+                return ["--bind", tunnel_end.LOOPBACK, "--join", str(self._open_tunnel(0))]
+            reached, host = route
             seed = Address(reached, seed.port)
         elif not is_loopback(host := self.address or seed.host):
             raise loopback_refusal(host)
@@ -391,6 +425,9 @@ class _Host:
         variables = self._kept.get("variables", {})
         if "--join" in words and (self._request.hosts or not variables):
             variables |= _shared_settings(self._config, self._request.local_words)
+        if self._has_tunnel:
+            variables.pop("MESHFLOW_STORE__URL", None)  # It uses the store through its gateway.
+            variables.setdefault("MESHFLOW_MESH__PRESET", "lan")
         return start_node(self._session.call, self._mesh, self._folder, python, words, self._options, variables)
 
     def _install(self) -> str:
@@ -398,13 +435,14 @@ class _Host:
         return self._check(install_on(self._session, self._folder, self._request.python, self._notify))
 
     def _await_member(self, address: str, local: LocalNode) -> Member:
-        if member := _await_member(self._config, address, local):
-            return member
-        if status_at(self._config, address) is None and not self._session.call(node_process.wait, self._folder, 0.0):
-            raise UsageError(
-                f"its node at {address} cannot be reached from here; with a firewall, open a port on all hosts, and "
-                "name it: --bind ADDRESS:PORT"
-            )
+        """A node that this host cannot connect to needs some seconds to notice that, and to take a gateway."""
+        give_up_at = time.monotonic() + _JOIN_S
+        while time.monotonic() < give_up_at:
+            if member := _await_member(self._config, self._host_name, address, local):
+                return member
+            if self._session.call(node_process.wait, self._folder, _RETRY_S):
+                break
+        _check_gateway(local.member)
         raise UsageError(f"its node has not joined the mesh: {self._session.call(node_process.log_end, self._folder)}")
 
 

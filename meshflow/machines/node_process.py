@@ -149,37 +149,27 @@ def ssh_address() -> str:
     return "" if "%" in address else address
 
 
-def route_to(hosts: list[str], port: int) -> tuple[str, str]:
+def route_to(hosts: list[str], port: int) -> tuple[str, str] | None:
     """The first of these addresses of one node that accepts a connection to its port, and the address of this host in
-    that connection. Further ones that this host has too lead nowhere.
-
-    Raises:
-        RuntimeError: there is no such connection.
-    """
-    reasons = dict.fromkeys((host for host in hosts if host == hosts[0] or not is_own(host)), "timed out")
+    that connection; None: none does. Further ones that this host has too lead nowhere."""
+    tried = dict.fromkeys(host for host in hosts if host == hosts[0] or not is_own(host))
     give_up_at = time.monotonic() + _CONNECT_S
     with ExitStack() as opened, selectors.DefaultSelector() as pending:
-        for host in reasons:
-            try:
+        for host in tried:
+            with suppress(OSError):
                 family, *_, place = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0]
                 connection = opened.enter_context(socket.socket(family))
                 connection.setblocking(False)
                 with suppress(BlockingIOError):
                     connection.connect(place)
                 pending.register(connection, selectors.EVENT_WRITE, (hosts.index(host), host, connection))
-            except OSError as problem:
-                reasons[host] = problem.strerror or str(problem)
         while pending.get_map() and time.monotonic() < give_up_at:
             for _, host, connection in sorted(key.data for key, _ in pending.select(give_up_at - time.monotonic())):
                 error = connection.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
                 if not error:
                     return host, str(connection.getsockname()[0])
-                reasons[host] = os.strerror(error)
                 pending.unregister(connection)
-    raise RuntimeError(
-        f"it cannot reach the node at {' or '.join(reasons)}, port {port} ({', '.join(reasons.values())}); with a "
-        "firewall, open a port on all hosts, and name it: --bind ADDRESS:PORT"
-    )
+    return None
 
 
 def start(folder: str, mesh: str, command: list[str], note: dict[str, Any], peers: list[str]) -> str:

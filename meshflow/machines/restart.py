@@ -20,6 +20,7 @@ from meshflow.errors import MeshflowError, UsageError
 from meshflow.ids import NO_NODE
 from meshflow.machines import node_process, succession
 from meshflow.machines.hosts import Notify, Request, install_on
+from meshflow.machines.node_status import status_on
 from meshflow.machines.visits import Visit, meant_hosts, on_each, other_hosts
 from meshflow.network import remote_host
 from meshflow.network.address import parse_address
@@ -69,6 +70,7 @@ class Restart:
 
     def __init__(self, config: Config, request: Request, notify: Notify, opened: ExitStack) -> None:
         self._request, self._notify, self._opened, self._name = request, notify, opened, config.settings.mesh.name
+        self._config = config
         self._mesh = opened.enter_context(closing(open_mesh(config.settings)))
         self._mesh.check_versions()
         nodes = (each for each in self._mesh.living() if not each.is_keeper)
@@ -160,6 +162,8 @@ class Restart:
 
     def _status(self, member: Member) -> NodeStatus | None:
         """That of any node at the addresses of this one."""
+        if member.via or self._mesh.route.entry:
+            return status_on(self._config, member.host, member.address)
         answer = self._mesh.ask_each([replace(member, id=NO_NODE)], lambda _, number: AskStatus(number)).get(NO_NODE)
         return answer if isinstance(answer, NodeStatus) else None
 

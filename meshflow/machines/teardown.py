@@ -9,9 +9,10 @@ from typing import Any
 
 from meshflow.config.config import Config
 from meshflow.errors import MeshflowError, UsageError
-from meshflow.machines import node_process, roster, succession
-from meshflow.machines.hosts import Notify, status_at
+from meshflow.machines import node_process, roster, succession, tunnels
+from meshflow.machines.hosts import Notify
 from meshflow.machines.local_node import local_folder, local_name, other_local_hosts
+from meshflow.machines.node_status import status_on
 from meshflow.machines.visits import Visit, meant_hosts, on_all, on_each, other_hosts, spread_roster
 from meshflow.network.folder import state_path
 from meshflow.network.ssh import SshError
@@ -119,6 +120,7 @@ class Teardown:
             visit = Visit(self._mesh, host, opened)
         except SshError as problem:
             if (name := other_hosts(self._mesh).get(host)) and self._forgets:
+                tunnels.close(self._mesh, name)
                 roster.forget(self._mesh, [name])
                 return FORGOTTEN
             known = (("pools", local_pools(self._mesh)), ("hosts", other_hosts(self._mesh)))
@@ -143,6 +145,7 @@ class Teardown:
         outcome = NOT_STARTED
         if visit.belongs or not call(node_process.noted, visit.folder):  # Otherwise another mesh has it by now.
             outcome = STOPPED if self._stop(visit.host, visit.folder, call) else HAD_ENDED
+            tunnels.close(self._mesh, visit.name)
             call(roster.forget, self._mesh, names)
             outcome = outcome if call(node_process.remove, visit.folder, self._mesh, is_last) else NOT_STARTED
         roster.forget(self._mesh, names)
@@ -160,11 +163,14 @@ class Teardown:
 
     def _check_store_stays(self, folder: str, call: Callable[..., Any]) -> None:
         process = call(node_process.running, folder)
-        if process and process["address"] and (status := status_at(self._config, process["address"])):
+        if process and (status := self._status(process, call)):
             others = [each for each in status.members if each.status is Status.ALIVE and each.id != status.member.id]
             nodes = [each for each in others if not each.is_keeper]
             if status.member.has_store and nodes and not any(each.has_store for each in nodes):
                 raise UsageError("the other hosts need its store; to stop them all: meshflow down --all")
+
+    def _status(self, process: dict[str, Any], call: Callable[..., Any]) -> NodeStatus | None:
+        return status_on(self._config, call(succession.host_name), process["address"]) if process["address"] else None
 
     def _has_other_nodes(self, folder: str, call: Callable[..., Any]) -> bool:
         process = call(node_process.noted, folder)
@@ -184,18 +190,20 @@ class Teardown:
         process = call(node_process.running, folder)
         if process is None:
             return False
-        if not self._at_once and process["address"] and (status := status_at(self._config, process["address"])):
+        if not self._at_once and (status := self._status(process, call)):
             self._drain(host, status, lambda: bool(call(node_process.wait, folder, _POLL_S)))
         call(node_process.stop, folder)
         return True
 
     def _drain(self, host: str, status: NodeStatus, has_ended: Callable[[], bool]) -> None:
         """A message drains it, because a second signal would end its tasks if the command is repeated."""
-        with closing(open_mesh(self._config.settings, status.member.address)) as mesh:
+        with closing(open_mesh(self._config.settings)) as mesh:
+            with suppress(MeshflowError):  # It shows whether this host needs a gateway itself.
+                mesh.connect()
             mesh.drain(status.member)
         busy_at, is_announced = time.monotonic(), False
         while not has_ended():
-            latest = status_at(self._config, status.member.address)
+            latest = status_on(self._config, status.member.host, status.member.address)
             status = latest or status
             if latest is not None and latest.running:
                 busy_at = time.monotonic()

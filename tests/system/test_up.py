@@ -26,6 +26,8 @@ from tests.system.sshd import ADDRESSES, PASSWORD, Host, running_hosts
 
 pytestmark = [pytest.mark.system, STRESS]
 
+KEY_NOTE = "note: the mesh key is now on {} too; whoever has it can run code on all nodes"
+
 Hosts = dict[str, Host]
 
 LOGIN = "meshflow --connect ssh://login"
@@ -100,7 +102,10 @@ def test_up_starts_what_is_missing_with_any_shell_and_past_failing_hosts(hosts: 
     logins = lab2.login_count
     first = lab1.run("meshflow up lab1 tcsh@lab2 closed --slots 3 --memory 1GB --bind 10.213.77.1:4700", 1)
     assert states(first) == {"here": "started", "lab1": "running", "tcsh@lab2": "started"}
-    assert first.stderr == "error: closed: ssh: connect to host 10.213.77.2 port 23: Connection refused\n"
+    assert first.stderr.splitlines() == [
+        KEY_NOTE.format("tcsh@lab2"),
+        "error: closed: ssh: connect to host 10.213.77.2 port 23: Connection refused",
+    ]
     assert lab2.login_count == logins + 1
     pid = node_of(lab2)
 
@@ -409,7 +414,7 @@ def test_passwords_are_asked_for_one_after_the_other(hosts: Hosts, tmp_path: Pat
             screen.write(f"{PASSWORD}\n".encode())
         output, errors = up.communicate(timeout=PATIENCE_S)
     os.close(terminal)
-    assert (output.count("started"), errors) == (3, "")
+    assert (output.count("started"), errors.strip()) == (3, KEY_NOTE.format("guest@lab2, guest@lab3"))
     assert PASSWORD.encode() not in shown
     assert "Permission denied" in hosts["lab1"].run("meshflow down", 1).stderr, "nobody can be asked"
     (tmp_path / "askpass").write_text(f"#!/bin/sh\necho {PASSWORD}\n")

@@ -63,7 +63,7 @@ from meshflow.views.work import without_repeated_error, work_counts
 if TYPE_CHECKING:
     from meshflow.client.client import Client
     from meshflow.session.runs.handle import RunHandle
-    from meshflow.views.nodes import NodeReport
+    from meshflow.views.nodes import NodeReport, Problem
 
 
 _MAX_TASKS = 50
@@ -97,6 +97,17 @@ def status(run: str | None, limit: int, shows_all: bool, output: str) -> None:
             raise type(problem)(str(reason)) from problem  # The type decides the exit code.
 
 
+def _tunnel_problems(client: "Client") -> "list[Problem]":
+    """Only the host that holds a tunnel knows its state."""
+    from meshflow.system.platforms import IS_LINUX
+
+    if not IS_LINUX or client.config.settings.mesh.connect:
+        return []
+    from meshflow.machines import tunnels
+
+    return tunnels.problems(client.config.settings.mesh.name)
+
+
 def _show_mesh(client: "Client", limit: int, output: str, time_format: str) -> None:
     from meshflow.client.pools import pools_of
     from meshflow.views.nodes import find_problems, replication_in, waiting_by_queue
@@ -114,7 +125,7 @@ def _show_mesh(client: "Client", limit: int, output: str, time_format: str) -> N
     except (StoreUnavailable, NoMesh) as problem:
         store_error = store_error_of(reports, problem)
     pools, of_pools = ([], []) if store_error else pools_of(client.mesh, reports)
-    problems = [*find_problems(reports, open_jobs, store_error), *of_pools]
+    problems = [*find_problems(reports, open_jobs, store_error), *of_pools, *_tunnel_problems(client)]
     listed = [record for record in open_runs if matches_user(record.user, user)]
     records, calls, node_name = listed + ended, call_counts(reports), client.mesh.node_name
     summaries, replication = Summaries(client).of_records(records, reports), replication_in(reports)

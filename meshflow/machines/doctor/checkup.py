@@ -194,16 +194,17 @@ class Checkup:
 
     def _greet(self, mesh: Mesh, site: Site) -> Failure | None:
         target, site.unchecked = Target(site.id, site.address, further=site.further), "it does not answer this command"
-        if target.further and not self._is_tunnelled:
+        is_indirect = self._is_tunnelled or bool(mesh.route.entry) or site.has_gateway
+        if target.further and not is_indirect:
             target = ports.choose_address(target, mesh.dial)
             self._here.chosen[site.id] = target.address
-        if not self._is_tunnelled and (failure := ports.try_port(target)):
+        if not is_indirect and (failure := ports.try_port(target)):
             return failure
-        destination = site.member.destination if site.member and self._is_tunnelled else target.address
+        destination = mesh.destination_of(site.member) if site.member and is_indirect else target.address
         self._links[site.id] = link = _NodeLink(site.id, mesh.dial(destination))
         sent_at = time.time()
         if isinstance(status := link.status(self._settings.mesh.timeout_s), Failure):
-            return None if self._is_tunnelled else status  # A tunnel hides the cause; the other nodes tell it.
+            return None if is_indirect else status  # A tunnel hides the cause; the other nodes tell it.
         self._statuses[site.id] = status
         site.member, site.version, site.unchecked = status.member, status.version, ""
         site.clock = (status.wall_at - time.time(), status.wall_at - sent_at) if status.wall_at else None
@@ -359,7 +360,9 @@ class Checkup:
 
     def _targets_of(self, source: Site) -> tuple[Target, ...]:
         """Its neighbours in the list on both sides, so that each connection is tried in both directions."""
-        sites = [site for site in self._sites if site.address]
+        if source.has_gateway:
+            return ()
+        sites = [site for site in self._sites if site.address and not site.has_gateway]
         place = sites.index(source) if source in sites else 0
         replicas = {each.id for status in self._statuses.values() for each in status.replicas}
         ill = (each.member.replica for each in self._statuses.values() if each.replica_problem)
