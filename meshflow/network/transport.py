@@ -473,11 +473,14 @@ class Transport:
         return self._connections.send(Target(address, to), frame, is_urgent=is_urgent)
 
     def send_to(self, address: str, message: Message) -> bool:
-        """Send a message to any node that listens at `address`, such as a seed, whose id is not known yet.
+        """Send a message to any node that listens at `address`, such as a seed, whose id is not known yet. A node
+        with a gateway contacts no other address.
 
         Raises:
             UsageError: the message contains a value that cannot be sent.
         """
+        if self.gateway_address not in ("", address):
+            return self._count_send(False)
         data = self._within_limit(message, encode_message(message, is_sound=True))
         return data is not None and self._count_send(
             self._connections.send(Target(address, None), data, is_urgent=True)

@@ -150,7 +150,8 @@ class Uplink:
         return [self._shell.transport.gateway_address, *self._seeds, *others]
 
     def _is_behind_me(self, member: Member) -> bool:
-        return any(each.node == self._membership.me.id for each in member.as_gateway)
+        me = self._membership.me.id
+        return member.id == me or member.is_behind(me)
 
     def _use(self, gateway: Contact) -> None:
         me = self._membership.me

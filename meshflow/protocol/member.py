@@ -235,6 +235,10 @@ class Member(Struct, tag=46):
         """The queues for which its pools start nodes."""
         return [queue for pool in self.pools if not pool.is_paused for queue in pool.queues]
 
+    def is_behind(self, node: NodeId) -> bool:
+        """Whether its messages pass this node, as one of its gateways."""
+        return any(gateway.node == node for gateway in self.via)
+
     def is_foreign_to(self, mesh: str) -> bool:
         """Whether it belongs to a different mesh."""
         return bool(self.mesh and mesh) and self.mesh != mesh

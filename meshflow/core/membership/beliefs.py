@@ -17,6 +17,8 @@ Invariants:
    have the store, and would take the runs of nodes that do not answer it.
 7. Claims of an unknown sender count only if they are about the sender itself, and make it a member only if they are its
    own record. So clients, which send other messages, never become members.
+8. A node behind a gateway cannot tell the death of others from a fault of its own line. So it accuses only its gateway
+   and the members behind itself, and its verdicts count only for these members, or about them.
 
 Source: SWIM, section 4.2; Lifeguard (arXiv 1707.00788); invariant 5 is ours.
 """
@@ -193,6 +195,8 @@ class Beliefs:
             return []
         if verdict.id == self._my_id:
             return self._refute(verdict.incarnation, verdict.status, sender, now)
+        if verdict.status is not Status.LEFT and not self._may_judge(sender, known):
+            return []
         if verdict.status is Status.SUSPECT:
             return self._apply_accusation(verdict, now)
         if not is_newer(verdict.incarnation, verdict.status, known):
@@ -203,6 +207,11 @@ class Beliefs:
         if verdict.status is Status.DEAD and is_living(known) and is_doubtful:
             return self.accuse(verdict.id, [(sender, False)], now)
         return self._become_gone(verdict.id, verdict.incarnation, verdict.status, now)
+
+    def _may_judge(self, sender: NodeId, subject: Member) -> bool:
+        """Invariant 8."""
+        judge = self.view.members.get(sender)
+        return judge is None or not judge.via or subject.is_behind(sender) or self.view.me.is_behind(sender)
 
     def _is_responsive(self, member: NodeId, now: float) -> bool:
         is_fresh = self.has_contact_since(member, now - self._settings.probe_interval_s)
@@ -235,7 +244,7 @@ class Beliefs:
         if known is None or not is_living(known) or not is_newer(record.incarnation, Status.DEAD, known):
             return []
         effects: list[Effect] = []
-        if self.is_living(sender):
+        if self.is_living(sender) and self._may_judge(sender, known):
             effects = self._suspect(record.id, record.incarnation, [(sender, False)], now)
         verdict = Verdict(record.id, record.incarnation, Status.DEAD)
         return [*effects, Send(record.id, Gossip(News(verdicts=(verdict,))))]
@@ -247,6 +256,9 @@ class Beliefs:
         The suspect is informed."""
         record = self.view.members.get(suspect)
         if record is None or not is_living(record):
+            return []
+        via = self.view.me.via
+        if via and suspect != via[0].node and not record.is_behind(self._my_id):  # invariant 8
             return []
         effects = self._suspect(suspect, record.incarnation, accusers, now)
         return [*effects, *self._notify_accused(suspect)]

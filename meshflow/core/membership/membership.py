@@ -74,6 +74,10 @@ small meshes, but silent members would be detected later."""
 _SMALL_MESH = 32
 """Each doubling of the members beyond this number gives the target of a probe one more `probe_interval_s`."""
 
+_GATEWAY_PATIENCE = 8.0
+"""The least factor for the time limits of probes that pass a gateway. They wait behind the pieces of large values, of
+which a second is on its way in each direction."""
+
 _CHECK_ROUNDS = 3
 """The probe intervals that each step in the check of a link may take."""
 
@@ -375,6 +379,8 @@ class Membership:
         if target is None or self._has_recent_contact(target, now):
             return []
         factor = multiplier * self._patience()
+        if self.me.via or self.members[target].via:
+            factor = max(factor, _GATEWAY_PATIENCE)
         lasts_s, asks_after_s = settings.probe_interval_s * factor, settings.probe_timeout_s * factor
         probe = self._probes.open(target, now, lasts_s, asks_after_s=asks_after_s)
         return [] if probe is None else [self._probe(probe)]
@@ -516,11 +522,11 @@ class Membership:
 
     def _revive(self, now: float) -> list[Effect]:
         """Contact a dead member, because it may be back. This happens at random, so that the whole mesh contacts each
-        one a few times."""
+        one a few times. A node behind a gateway cannot be contacted, and looks for its gateway itself."""
         self._revive_at = now + self._settings.revive_interval_s
         view = self._beliefs.view
         self._beliefs.forget_outdated(now)
-        dead = view.dead()
+        dead = [] if self.me.via else [each for each in view.dead() if not self.members[each].via]
         if not dead or self._rng.random() * view.living_count >= _REVIVE_FACTOR * len(dead):
             return []
         return [SendTo(address, self._sync_request()) for address in self.members[self._rng.choice(dead)].addresses]
