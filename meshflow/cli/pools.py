@@ -45,6 +45,13 @@ class PoolRequest(NamedTuple):
     words: tuple[str, ...]
     """Those after `--`."""
 
+    def arguments(self, options: Sequence[str]) -> tuple[str, ...]:
+        """The arguments of `up` that ask for this pool, with these further options."""
+        own = ["--slurm" if self.is_slurm else "--batch", str(self.max_jobs), "--time", f"{self.time_s}s"]
+        if self.setup:
+            own += ["--setup", self.setup]
+        return (*own, *options, "--", *self.words)
+
 
 class PoolCommand(Command):
     """A command that keeps the words after `--` for the batch system."""
@@ -230,7 +237,7 @@ def _template(
 
 def _submitting_host(config: "Config", local_words: Sequence[str]) -> tuple[str, str]:
     """The host with a node that can submit, and its key file. On another login node, that is the mesh's old host."""
-    from meshflow.machines.local_node import ensure_local_node
+    from meshflow.machines.local_node import ensure_local_node, is_loopback
     from meshflow.machines.node_process import kills_at_logout
     from meshflow.network.folder import find_key, runtime_folder, state_path
     from meshflow.network.remote_host import up_addresses
@@ -247,7 +254,12 @@ def _submitting_host(config: "Config", local_words: Sequence[str]) -> tuple[str,
                     key = find_key(runtime, state_path(own.name, os.environ), own.key_file)
                     return report.member.host, os.path.realpath(key.path)
     local = ensure_local_node(config, ["--queues", "workflow,dag", *local_words])
-    if not local.member.may_own:
+    if local.member.via and is_loopback(local.member.address):
+        raise UsageError(
+            f"jobs cannot reach node {local.member.name}, which listens only for its tunnel; on the host that has "
+            "added it, remove it (meshflow down HOST), and add it with its pool: meshflow up HOST --slurm ..."
+        )
+    if not local.member.is_staying:
         raise UsageError(
             f"node {local.member.name} of this host cannot submit jobs, because it is about to end; "
             f"stop it, and repeat this: meshflow stop {local.member.name}"

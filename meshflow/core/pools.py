@@ -71,7 +71,7 @@ class Listed(NamedTuple):
 def submitter_of(pool: Pool, alive: Sequence[Member]) -> NodeId | None:
     """The node that submits the jobs of a pool; None: its host has no such node."""
     near = [each for each in alive if (each.host, each.mesh) == (pool.host, pool.mesh) and not each.is_keeper]
-    able = [each.id for each in near if each.may_own]
+    able = [each.id for each in near if each.is_staying]
     return owner_of(RunId(pool.prefix), able) if able else None
 
 

@@ -35,14 +35,15 @@ from meshflow.machines.local_node import (
 from meshflow.machines.node_status import status_at, status_on
 from meshflow.machines.ssh import find_environment
 from meshflow.machines.visits import Visit, keys_in, on_all, on_each, other_hosts, spread_roster
+from meshflow.network import remote_host
 from meshflow.network.address import Address, parse_address
 from meshflow.network.folder import runtime_folder, state_path
 from meshflow.network.problems import WrongKey
-from meshflow.network.ssh import SshError, SshSession, check_host
+from meshflow.network.ssh import SshError, SshSession, check_host, printable_lines
 from meshflow.protocol.client_messages import NodeStatus
 from meshflow.protocol.member import FIRST_BUILD_WITH_GATEWAYS, Member, Status
 from meshflow.protocol.replicas import SET_PREFIX
-from meshflow.protocol.structs import Struct
+from meshflow.protocol.structs import Struct, replace
 from meshflow.store.open import is_mongo
 from meshflow.version import BUILD, __version__
 from meshflow.views.replicas import missing_majority
@@ -51,6 +52,7 @@ Notify = Callable[[str], None]
 """Tells the user of progress, or warns. Any thread may call it."""
 
 _NODE = ("-P", "-m", "meshflow", "node")
+_NO_TASKS = ("--queues", "workflow,dag")
 _JOIN_S = 15.0
 _POLL_S = 0.05
 _RETRY_S = 0.25
@@ -67,6 +69,8 @@ class Request(Struct):
     name: str = ""
     python: str = ""
     installs: bool = False
+    pool_arguments: tuple[str, ...] = ()
+    """If the host is the login node of a cluster: the arguments of `up` that make a pool there."""
 
     def __post_init__(self) -> None:
         for host in self.hosts:
@@ -87,6 +91,8 @@ class HostNode(Struct):
     is_new: bool
     has_got_key: bool = False
     """Whether its host was added to the mesh just now."""
+    pool_lines: tuple[str, ...] = ()
+    """What the host has said about its pool."""
 
 
 def start_hosts(
@@ -124,7 +130,8 @@ def start_hosts(
                 return HostNode(
                     _await_member(config, each.host, each.address, local) or _refuse_apart(each), is_new=False
                 )
-            return hosts[host].start(local)
+            node = hosts[host].start(local)
+            return replace(node, pool_lines=hosts[host].start_pool()) if request.pool_arguments else node
 
         results = on_each([host for host, each in found.items() if isinstance(each, _Host | Member)], join)
         visits = {host: each.visit for host, each in hosts.items() if each.visit.belongs}
@@ -280,7 +287,8 @@ class _Host:
         self.visit, self._config, self._request, self._notify = visit, config, request, notify
         self._session, self._name, self._mesh, self._folder = visit.session, visit.host, visit.mesh, visit.folder
         self._kept = visit.kept["node"] if visit.belongs else {}
-        self._options = changed(self._kept.get("options", ()), request.words)
+        is_new_login_node = bool(request.pool_arguments) and not self._kept
+        self._options = changed(self._kept.get("options", ()), _NO_TASKS if is_new_login_node else request.words)
         self.address = self._session.call(node_process.ssh_address)
         """The address at which ssh has reached it; empty: unknown."""
         self._host_name = self._session.call(succession.host_name)
@@ -351,6 +359,22 @@ class _Host:
             self._notify(_former_runs_note(self._name))
         return HostNode(member, is_new=True, has_got_key=not self._kept)
 
+    def start_pool(self) -> tuple[str, ...]:
+        """Run `up` for the pool there, and return the lines of its output.
+
+        Raises:
+            MeshflowError: it has failed. The node stays.
+        """
+        python = self._session.call(node_process.noted, self._folder).get("python") or self._check(self._request.python)
+        command = [python, "-P", "-m", "meshflow", "up", "--mesh", self._mesh, *self._request.pool_arguments]
+        code, output, errors = self._session.call(remote_host.run, command)
+        if code:
+            reason = "; ".join(printable_lines(errors.splitlines()))
+            raise MeshflowError(f"its node runs, but its pool has failed: {reason}")
+        for line in printable_lines(errors.splitlines()):
+            self._notify(line)
+        return (*printable_lines(output.splitlines()),)
+
     @property
     def _has_tunnel(self) -> bool:
         return tunnels.read(self._mesh, self.visit.name) is not None
@@ -401,7 +425,8 @@ class _Host:
             route = self._session.call(node_process.route_to, [seed.host, *further], seed.port)
             if route is None:
                 _check_gateway(local.member)
-                return ["--bind", tunnel_end.LOOPBACK, "--join", str(self._open_tunnel(0))]
+                bind = "0.0.0.0" if self._request.pool_arguments else tunnel_end.LOOPBACK  # Its jobs connect to it.
+                return ["--bind", bind, "--join", str(self._open_tunnel(0))]
             reached, host = route
             seed = Address(reached, seed.port)
         elif not is_loopback(host := self.address or seed.host):

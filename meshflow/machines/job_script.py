@@ -97,7 +97,7 @@ def _prepend(name: str, path: str) -> str:
 def addresses_line(submitter: Member, living: Sequence[Member]) -> str:
     """Where the nodes of jobs listen, and which nodes they join."""
     own = parse_address(submitter.address)
-    others = [each for each in living if each.may_own and each.id != submitter.id]
+    others = [each for each in living if each.may_own and each.id != submitter.id and not submitter.via]
     others = [each for each in others if _is_loopback(parse_address(each.address)) == _is_loopback(own)]
     joined = [submitter, *sorted(others, key=lambda each: each.address)][:_MAX_NODES]
     bind = own.host if _is_loopback(own) else "::" if own.is_ipv6 else "0.0.0.0"

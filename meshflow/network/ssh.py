@@ -152,7 +152,7 @@ def ssh_command(host: str, *, may_ask: bool) -> list[str]:
     return ["ssh", "-T", "-x", *words, "--", host, "sh"]
 
 
-def _printable(lines: Sequence[str]) -> list[str]:
+def printable_lines(lines: Sequence[str]) -> list[str]:
     """Those with any text, without the signs that would control a terminal."""
     return [text for line in lines if (text := "".join(filter(str.isprintable, line))).strip()]
 
@@ -210,7 +210,7 @@ class SshSession:
                 while not is_over.wait(wait_s) and not self._is_open:
                     text, end, _ = os.pread(self._errors.fileno(), 1 << 16, shown_bytes).rpartition(b"\n")
                     shown_bytes, wait_s = shown_bytes + len(text + end), _SHOW_S
-                    if lines := _printable(text.decode(errors="replace").split("\n")):
+                    if lines := printable_lines(text.decode(errors="replace").split("\n")):
                         print(f"\n{self.host.rpartition('@')[2]} says:", *lines, sep="\n", file=terminal)
 
         (thread := threading.Thread(target=show, daemon=True)).start()
@@ -272,5 +272,5 @@ class SshSession:
             self._errors.seek(0)
             lines = self._errors.read().decode(errors="replace").split("\n")
             lines = [line for line in lines if line.endswith("\r")] or lines  # Those of ssh, without a banner.
-            self._last_words = "; ".join(map(str.strip, _printable(lines)[-_ERROR_LINES:]))
+            self._last_words = "; ".join(map(str.strip, printable_lines(lines)[-_ERROR_LINES:]))
         self.reader.close()

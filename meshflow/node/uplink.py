@@ -1,7 +1,8 @@
 """Finds out whether other nodes can connect to this one. If not, it keeps a gateway (`network/forwarding.py`).
 
 Invariants:
-1. A node that another host has once connected to never takes a gateway. So a passing fault costs no node its runs.
+1. A permanent node that another host has once connected to never takes a gateway. So a passing fault costs no node its
+   runs. An ephemeral node has none to lose, and also takes one if it cannot reach some member soon after it has joined.
 2. A node that has taken a gateway needs one until it ends. It takes another when that one has died.
 """
 
@@ -38,6 +39,9 @@ gives a slow line or a busy seed more time."""
 
 _HEARTBEAT_S = 1.0
 
+_TRIAL_ROUNDS = 30
+"""An ephemeral node looks for cut links this often. Later ones are faults, which will pass."""
+
 
 class Contact(NamedTuple):
     """A node that has answered, and the address at which it has."""
@@ -73,9 +77,13 @@ def first_to_answer(ring: KeyRing, limits: TransportSettings, addresses: Sequenc
 
 def is_known_gateway(seed: Contact, own_address: str) -> bool:
     """Whether it is clear without a trial that a node at this address must use its seed as its gateway."""
-    is_hidden = seed.member.host != socket.gethostname() and is_loopback(own_address)
-    is_local_mesh = seed.address in seed.member.addresses and is_loopback(seed.address)  # Containers may share it.
-    return seed.can_be_gateway and (bool(seed.member.via) or (is_hidden and not is_local_mesh))
+    if not seed.can_be_gateway:
+        return False
+    if seed.member.via or seed.member.host == socket.gethostname():
+        return bool(seed.member.via)
+    if is_loopback(seed.address):
+        return seed.address not in seed.member.addresses  # A tunnel, unless containers share their loopback.
+    return is_loopback(own_address)
 
 
 def is_loopback(address: str) -> bool:
@@ -97,6 +105,8 @@ class Uplink:
         """Returns when it is clear that the node needs no gateway."""
         if not self._membership.me.via:
             seed = await self._seed_that_cannot_connect()
+            if seed is None and self._membership.me.is_guest:
+                seed = await self._seed_beside_cut_link()
             if seed is None:
                 return
             self._use(seed)
@@ -120,6 +130,15 @@ class Uplink:
             answer_count += any(each.id == self._membership.me.id for each in seed.status.members)
             if answer_count >= _ROUNDS and not self._is_reached():
                 return seed
+
+    async def _seed_beside_cut_link(self) -> Contact | None:
+        for _ in range(_TRIAL_ROUNDS):
+            await asyncio.sleep(_HEARTBEAT_S)
+            if self._membership.links.detours:
+                seed = await asyncio.to_thread(self._ask, self._seeds)
+                if seed is not None and seed.can_be_gateway and not self._is_behind_me(seed.member):
+                    return seed
+        return None
 
     def _is_reached(self) -> bool:
         """Whether a seed, or a node of another host, has connected to this one."""
@@ -165,4 +184,4 @@ class Uplink:
 
 def log_gateway(gateway: Contact) -> None:
     """Say that this node works through a gateway from now on."""
-    _LOG.info("other hosts cannot connect to this node, so %s passes its messages on", gateway.member.name)
+    _LOG.info("some hosts cannot connect to this node, so %s passes its messages on", gateway.member.name)

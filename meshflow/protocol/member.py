@@ -226,9 +226,14 @@ class Member(Struct, tag=46):
         return self.build < OLDEST_BUILD and not self.is_keeper
 
     @property
+    def is_staying(self) -> bool:
+        """Whether it has no plan to end."""
+        return not self.is_draining and not self.is_guest
+
+    @property
     def may_own(self) -> bool:
         """Whether it takes on runs and schedules."""
-        return not self.is_draining and not self.is_guest and not self.via
+        return self.is_staying and not self.via
 
     @property
     def pool_queues(self) -> list[str]:

@@ -177,3 +177,34 @@ def test_a_tunnel_reopens_and_status_says_when_its_login_fails(tmp_path):
         assert "gpu running" in " ".join(site.sh("meshflow up gpu").split())
         assert "tunnel_down" not in site.warnings()
         assert site.calls("gpu") == ["gpu", "True"]
+
+
+BATCH = """
+batch:
+  submit: |
+    cat >"$HOME/$name.sh"
+    nsenter --target {pid} --net --uts setsid bash "$HOME/$name.sh" </dev/null >/dev/null 2>&1 &
+    echo "$! $name running" >>"$HOME/jobs"
+  list: |
+    touch "$HOME/jobs"
+    while read -r id rest; do if kill -0 "$id" 2>/dev/null; then echo "$id $rest"; fi; done <"$HOME/jobs"
+  cancel: kill
+"""
+"""Jobs have the network and the name of another host, and the files of the login node."""
+
+
+@LONG
+@pytest.mark.parametrize("arrange", [user_behind_nat, lambda site: None], ids=["tunnel", "direct"])
+def test_a_cluster_joins_whose_compute_nodes_reach_only_their_login_node(tmp_path, arrange):
+    with open_site(tmp_path, arrange) as site:
+        login, compute = site.gpu, site.add("compute")
+        compute.drop("input", "output", peer=site.desk.ip)
+        (login.home / "meshflow.yaml").write_text(BATCH.format(pid=compute.spaces.pid))
+        (site.desk.home / "flow.py").write_text(FLOW)
+        (site.desk.home / "raw.txt").write_text("raw")
+        assert "pool batch" in site.sh("meshflow up gpu --batch 1 --time 10m --slots 1 --queues gpu")
+        eventually(lambda: "via gpu" in site.sh("meshflow nodes"), "the job behind its login node")
+        assert "made on compute" in site.sh("meshflow submit flow.py --follow")
+        assert (site.desk.home / "out.txt").read_text() == "raw compute True"
+        assert site.calls("gpu") == ["compute", "True"]
+        assert "batch stopped" in " ".join(site.sh("meshflow down").split())

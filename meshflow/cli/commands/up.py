@@ -91,7 +91,8 @@ def up(
     while runs go on. They keep their options, folders and variables, and get the code that is installed now.
 
     With --slurm or --batch, it makes a pool instead, which starts batch jobs with one node each while tasks wait. The
-    options of `node` then apply to these, and --name names the pool. Repeating the command changes the pool.
+    options of `node` then apply to these, and --name names the pool. Repeating the command changes the pool. With a
+    HOST, that login node submits the jobs.
 
     \b
       meshflow up --slurm 20 --time 8h --slots 32 --memory 120GB -- -p short
@@ -109,12 +110,19 @@ def up(
         _restart(_load_config(mesh, key_file), Request(hosts, python=python, installs=install), is_dry=dry_run)
         return
     if pool is not None:
-        if hosts or install:
-            raise click.UsageError("a pool takes no HOST and no --install; words for the batch system go after --")
+        if len(hosts) > 1 or (install and not hosts):
+            raise click.UsageError("a pool takes at most one HOST, which --install needs; words for sbatch go after --")
+        if hosts and dry_run:
+            raise click.UsageError(f"only {hosts[0]} knows its job script; type this there, without the HOST")
         typed = _words(ctx, given)
         here = [word for flag, words in typed.items() if flag in _HERE + _EVERYWHERE for word in words]
         in_jobs = {flag: words for flag, words in typed.items() if flag not in _HERE}
-        start_pool(_load_config(mesh, key_file), pool, in_jobs, here, python, is_dry=dry_run)
+        config = _load_config(mesh, key_file)
+        if hosts:
+            arguments = pool.arguments([word for words in in_jobs.values() for word in words])
+            _start(config, Request(hosts, (), (*here,), "", python, install, arguments))
+        else:
+            start_pool(config, pool, in_jobs, here, python, is_dry=dry_run)
         return
     if given["idle_s"] and not given["lifetime_s"]:
         raise click.UsageError("--idle is for pools, and for nodes with a --lifetime")
@@ -146,6 +154,7 @@ def _start(config: "Config", request: "Request") -> None:
     for host, each in nodes.items():
         if not isinstance(each, MeshflowError):
             rows.append((host, _row(each.member, _STATES[each.is_new])))
+            rows += [(host, line) for line in each.pool_lines]
         elif request.hosts:
             rows.append((host, each))
         else:  # The mesh goes on without it.

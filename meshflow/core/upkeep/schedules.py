@@ -131,7 +131,7 @@ class Schedules:
         self._due_at = math.inf  # until the answer has come
         self._candidates = [member.id for member in alive if member.may_own]
         scan = SCHEDULES.all(), POOLS.all()  # The shell uses the second answer.
-        return [self._asks.ask(ScheduleScan(), *scan)] if me.may_own else []
+        return [self._asks.ask(ScheduleScan(), *scan)] if me.is_staying else []
 
     def deadline(self) -> float:
         """When `flush` is next due."""
@@ -158,6 +158,8 @@ class Schedules:
 
     def _listed(self, answer: object, now: float, wall_at: float) -> list[Effect]:
         self._due_at = now + _SCAN_S
+        if self._me not in self._candidates:  # Behind a gateway, it only needs the pools.
+            return []
         effects: list[Effect] = []
         known, self._next = self._next, {}
         for entry in SCHEDULES.read(answer):

@@ -55,7 +55,7 @@ from meshflow.protocol.blob_messages import AskBlob, BlobAt
 from meshflow.protocol.client_messages import AskStatus, NodeStatus, StoreAnswers, Watched
 from meshflow.protocol.effects import Effect, Send
 from meshflow.protocol.folders import AskFolder
-from meshflow.protocol.member import Endpoints, Member, Status
+from meshflow.protocol.member import FIRST_BUILD_WITH_GATEWAYS, Endpoints, Member, Status
 from meshflow.protocol.messages import Message
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.stream_messages import NO_PORT, StreamMessage
@@ -747,6 +747,8 @@ class ClientLoop:
 
     def _update_members(self, members: Sequence[Member]) -> None:
         living = [each for each in members if each.status <= Status.SUSPECT and not each.is_outdated]
+        if self._route.entry:  # Older nodes cannot read what is passed on to them.
+            living = [each for each in living if each.build >= FIRST_BUILD_WITH_GATEWAYS]
         alive = {each.id: each for each in self._caller.silent.without(living, time.monotonic())}
         self._members, self._by_id = list(alive.values()), alive
         for node in [node for node in self._addresses if node not in alive]:
