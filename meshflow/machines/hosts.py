@@ -427,6 +427,7 @@ class _Host:
                 _check_gateway(local.member)
                 bind = "0.0.0.0" if self._request.pool_arguments else tunnel_end.LOOPBACK  # Its jobs connect to it.
                 return ["--bind", bind, "--join", str(self._open_tunnel(0))]
+            tunnels.close(self._mesh, self.visit.name)  # The name may have belonged to another machine.
             reached, host = route
             seed = Address(reached, seed.port)
         elif not is_loopback(host := self.address or seed.host):

@@ -234,7 +234,7 @@ async def _serve(options: NodeOptions, share: Share, opened: ExitStack) -> int:
     seed = ask(seeds)
     _refuse_outdated(seed, options.mesh)
     transport = _open_transport(options, ring, limits, seeds)
-    via = _first_gateways(transport, seed, _seeds([*options.join, *local]))
+    via = _first_gateways(transport, seed, _seeds(options.join), local)
     options = replace(options, preset=options.preset or ("local" if resolve(bind).is_loopback and not via else "lan"))
     member = replace(_member(options, transport, share.capacity.text(options.slots, loop.time())), via=via)
     member = replace(member, store_id=store_id, lifetime_s=share.lifetime_s, **locator.member_fields())
@@ -392,14 +392,17 @@ def _open_transport(options: NodeOptions, ring: KeyRing, limits: TransportSettin
     return Transport(me, key, bind, limits, advertise=options.advertise or "", toward=toward, others=others)
 
 
-def _first_gateways(transport: Transport, seed: Contact | None, seeds: Sequence[str]) -> tuple[Gateway, ...]:
-    """The `via` with which a node begins. `seed` is the one of `seeds` that has answered."""
-    if seed is not None and is_known_gateway(seed, transport.address):
+def _first_gateways(
+    transport: Transport, seed: Contact | None, joined: Sequence[str], local: Sequence[str]
+) -> tuple[Gateway, ...]:
+    """The `via` with which a node begins. `seed` has answered first. Only a node that the user has named can be the
+    gateway, because a restarted gateway remembers the nodes that were behind it."""
+    if seed is not None and seed.address in joined and is_known_gateway(seed, transport.address):
         log_gateway(seed)
         transport.use_gateway(seed.member.id, seed.address)
         return seed.member.as_gateway
-    outer = [each for each in seeds if not parse_address(each).is_loopback]
-    if seed is not None and outer and is_loopback(transport.address):
+    outer = [each for each in (*joined, *local) if not parse_address(each).is_loopback]
+    if seed is not None and not seed.member.via and outer and is_loopback(transport.address):
         log_problem(
             f"this node listens only on loopback, but joins a mesh at {outer[0]}; nodes of other hosts cannot reach it "
             "unless you start it with --bind and an address of this host"
@@ -410,7 +413,7 @@ def _first_gateways(transport: Transport, seed: Contact | None, seeds: Sequence[
 def _start_uplink(
     options: NodeOptions, shell: NodeLoop, ask: Callable[[Sequence[str]], Contact | None], opened: ExitStack
 ) -> None:
-    if options.join or shell.node.membership.me.via:
+    if options.join:
         uplink = Uplink(shell, _seeds(options.join), ask)
         opened.callback(asyncio.create_task(uplink.run()).cancel)
 

@@ -38,6 +38,7 @@ _ROUND_S = 0.25
 gives a slow line or a busy seed more time."""
 
 _HEARTBEAT_S = 1.0
+_MAX_PAUSE_S = 8.0
 
 _TRIAL_ROUNDS = 30
 """An ephemeral node looks for cut links this often. Later ones are faults, which will pass."""
@@ -116,18 +117,22 @@ class Uplink:
 
     async def _seed_that_cannot_connect(self) -> Contact | None:
         answer_count = 0
+        pause_s = _HEARTBEAT_S
         while True:
-            await asyncio.sleep(_ROUND_S if answer_count else _HEARTBEAT_S)
+            await asyncio.sleep(pause_s)
             if self._is_reached():
                 return None
             seed = await asyncio.to_thread(self._ask, self._seeds)
             if seed is None or not seed.can_be_gateway or seed.member.id == self._membership.me.id:
+                pause_s = min(2 * pause_s, _MAX_PAUSE_S)
                 continue
             if is_known_gateway(seed, self._membership.me.address):
                 return seed
             if self._shell.transport.has_connection_from(seed.member.id):
                 return None
-            answer_count += any(each.id == self._membership.me.id for each in seed.status.members)
+            is_known_there = any(each.id == self._membership.me.id for each in seed.status.members)
+            answer_count += is_known_there
+            pause_s = _ROUND_S if is_known_there else _HEARTBEAT_S
             if answer_count >= _ROUNDS and not self._is_reached():
                 return seed
 

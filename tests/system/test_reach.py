@@ -9,7 +9,7 @@ import pytest
 
 from meshflow.machines.tunnels import Tunnel
 from meshflow.protocol.structs import from_line
-from meshflow.testing.lab.firewalls import Router, set_firewall
+from meshflow.testing.lab.firewalls import Router, remove_firewall, set_firewall
 from meshflow.testing.lab.hosts import Host, Lab
 from meshflow.testing.lab.ssh import SSH_PORT, SshKeys, enable_ssh
 from tests.skips import LONG, need_ssh_lab
@@ -208,3 +208,15 @@ def test_a_cluster_joins_whose_compute_nodes_reach_only_their_login_node(tmp_pat
         assert (site.desk.home / "out.txt").read_text() == "raw compute True"
         assert site.calls("gpu") == ["compute", "True"]
         assert "batch stopped" in " ".join(site.sh("meshflow down").split())
+
+
+@LONG
+def test_a_restarted_gateway_does_not_go_behind_a_node_that_it_remembers(tmp_path):
+    with open_site(tmp_path, only_ssh_open) as site:
+        site.sh("meshflow up --queues workflow,dag")
+        site.sh("meshflow up gpu --slots 1")
+        remove_firewall(site.gpu)
+        site.sh("meshflow stop desk")
+        eventually(lambda: "started" in site.sh("meshflow up || true"), "the new node")
+        assert "completed" in site.sh("timeout 60 meshflow submit simple --wait")
+        assert "via gpu" not in site.sh("meshflow nodes")
