@@ -285,6 +285,7 @@ def node_document(node: "NodeReport") -> Document:
         state=node.state,
         address=member.address,
         further_addresses=list(member.addresses[1:]),
+        gateway=member.via[0].node if member.via else None,
         host=member.host,
         pid=member.pid,
         queues=list(member.queues),

@@ -73,7 +73,7 @@ class FakeLink:
     def __init__(self, mesh: "FakeMesh", node: FakeNode | None, address: str) -> None:
         self._mesh = mesh
         self._node = node
-        self._address = address
+        self.address = address
         self.inbox: deque[Message] = deque()
         self._asked: deque[StoreAsk] = deque()
         self.is_closed = False
@@ -89,7 +89,7 @@ class FakeLink:
     def receive(self, timeout_s: float) -> Message | None:
         assert not self.is_closed
         if self._node is None:
-            raise NobodyThere(self._address, "connection refused")
+            raise NobodyThere(self.address, "connection refused")
         if self._node.problem is not None:
             raise self._node.problem
         if not self.inbox and timeout_s > 0:

@@ -50,7 +50,7 @@ def echo(data):
     return socket.gethostname(), data
 
 data = random.Random(2).randbytes(2_000_000)
-with meshflow.Client() as client:
+with meshflow.Client(connect=sys.argv[2] or None) as client:
     host, back = client.submit(meshflow.task(echo, queue=sys.argv[1]), data).result(timeout=100)
 print(host, back == data)
 """
@@ -78,8 +78,8 @@ class Site:
         found = json.loads(self.sh("meshflow status -o json || true"))["warnings"]
         return {each["code"]: each for each in found}
 
-    def calls(self, queue, host=None):
-        return (host or self.desk).run("python", "-c", CALLS, queue).split()
+    def calls(self, queue, host=None, connect=""):
+        return (host or self.desk).run("python", "-c", CALLS, queue, connect).split()
 
 
 def user_behind_nat(site):
@@ -220,3 +220,19 @@ def test_a_restarted_gateway_does_not_go_behind_a_node_that_it_remembers(tmp_pat
         eventually(lambda: "started" in site.sh("meshflow up || true"), "the new node")
         assert "completed" in site.sh("timeout 60 meshflow submit simple --wait")
         assert "via gpu" not in site.sh("meshflow nodes")
+
+
+@LONG
+def test_a_forwarded_port_is_enough_for_a_client_and_for_a_node(tmp_path):
+    with open_site(tmp_path, only_ssh_open) as site:
+        home = site.add("home")
+        site.sh("meshflow up gpu --slots 1 --queues gpu --bind 0.0.0.0:4700")
+        set_firewall(site.desk, [SSH_PORT], trusted=[site.gpu])
+        site.sh("umask 077; ssh desk 'cat $(meshflow key make 2>/dev/null)' >key", home)
+        site.sh(f"ssh -f -N -L 5000:{site.desk.ip}:4700 desk >/dev/null 2>&1", home)
+        home.environment["MESHFLOW_KEY_FILE"] = str(home.home / "key")
+        assert site.calls("gpu", home, "localhost:5000") == ["gpu", "True"]
+
+        site.sh("setsid meshflow node --join localhost:5000 --name home --queues home >log 2>&1 &", home)
+        eventually(lambda: site.states().get("home") == "alive", "the node")
+        assert site.calls("home", site.gpu) == ["home", "True"]

@@ -16,7 +16,7 @@ from meshflow.cli.base import (
     yes_option,
 )
 from meshflow.cli.node_options import node_options, typed_options
-from meshflow.cli.pools import PoolCommand, pool_options, pool_request, start_pool, stop_pools
+from meshflow.cli.pools import PoolCommand, PoolRequest, pool_options, pool_request, start_pool, stop_pools
 from meshflow.errors import MeshflowError, UsageError
 
 if TYPE_CHECKING:
@@ -110,19 +110,8 @@ def up(
         _restart(_load_config(mesh, key_file), Request(hosts, python=python, installs=install), is_dry=dry_run)
         return
     if pool is not None:
-        if len(hosts) > 1 or (install and not hosts):
-            raise click.UsageError("a pool takes at most one HOST, which --install needs; words for sbatch go after --")
-        if hosts and dry_run:
-            raise click.UsageError(f"only {hosts[0]} knows its job script; type this there, without the HOST")
-        typed = _words(ctx, given)
-        here = [word for flag, words in typed.items() if flag in _HERE + _EVERYWHERE for word in words]
-        in_jobs = {flag: words for flag, words in typed.items() if flag not in _HERE}
-        config = _load_config(mesh, key_file)
-        if hosts:
-            arguments = pool.arguments([word for words in in_jobs.values() for word in words])
-            _start(config, Request(hosts, (), (*here,), "", python, install, arguments))
-        else:
-            start_pool(config, pool, in_jobs, here, python, is_dry=dry_run)
+        request = Request(hosts, python=python, installs=install)
+        _start_pool(_load_config(mesh, key_file), pool, request, _words(ctx, given), is_dry=dry_run)
         return
     if given["idle_s"] and not given["lifetime_s"]:
         raise click.UsageError("--idle is for pools, and for nodes with a --lifetime")
@@ -139,6 +128,25 @@ def up(
         click.echo(hide_passwords("\n".join(planned_commands(config, request))))
         return
     _start(config, request)
+
+
+def _start_pool(
+    config: "Config", pool: PoolRequest, request: "Request", typed: Mapping[str, list[str]], *, is_dry: bool
+) -> None:
+    """Make a pool here, or on the host of the request."""
+    from meshflow.protocol.structs import replace
+
+    here = [word for flag, words in typed.items() if flag in _HERE + _EVERYWHERE for word in words]
+    in_jobs = {flag: words for flag, words in typed.items() if flag not in _HERE}
+    if len(request.hosts) > 1 or (request.installs and not request.hosts):
+        raise click.UsageError("a pool takes at most one HOST, which --install needs; words for sbatch go after --")
+    if not request.hosts:
+        start_pool(config, pool, in_jobs, here, request.python, is_dry=is_dry)
+        return
+    if is_dry:
+        raise click.UsageError(f"only {request.hosts[0]} knows its job script; type this there, without the HOST")
+    arguments = pool.arguments([word for words in in_jobs.values() for word in words])
+    _start(config, replace(request, local_words=(*here,), pool_arguments=arguments))
 
 
 def _start(config: "Config", request: "Request") -> None:

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Protocol
 from meshflow.errors import PeerError, StoreError, StoreUnavailable, UsageError
 from meshflow.ids import NodeId, RunId
 from meshflow.moved import former_names
-from meshflow.network.address import parse_address, resolve
+from meshflow.network.address import parse_address
 from meshflow.network.limits import TransportSettings
 from meshflow.network.problems import ConnectionLost, Silent, Unreachable, WrongKey
 from meshflow.protocol.client_messages import (
@@ -613,7 +613,10 @@ def _is_only_entry(member: Member, address: str) -> bool:
         return True
     if address in member.addresses or member.host == socket.gethostname() or member.build < FIRST_BUILD_WITH_GATEWAYS:
         return False
-    return resolve(parse_address(address)).is_loopback
+    reached = parse_address(address)
+    with suppress(ValueError):  # It is a name.
+        return reached.is_loopback
+    return reached.host == "localhost"
 
 
 def _connection_error(
