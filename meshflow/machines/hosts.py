@@ -117,8 +117,8 @@ def start_hosts(
         hosts = {host: each for host, each in found.items() if isinstance(each, _Host)}
         failed = {host: each for host, each in found.items() if isinstance(each, MeshflowError)}
         if request.hosts and not hosts:
-            for problem in failed.values() if request.pool_arguments else ():
-                problem.hint = problem.hint or "it was taken for the login node; words for sbatch go after --"
+            for error in failed.values() if request.pool_arguments else ():
+                error.hint = error.hint or "it was taken for the login node; words for sbatch go after --"
             return None, failed
         _take_later_keys(mesh, [each.visit for each in hosts.values()], notify)
         addresses = [each.address for each in hosts.values() if each.address]
