@@ -39,8 +39,9 @@ class Routes:
         self._senders: dict[bytes, NodeId] = {}
         """The sender for each routing id, for connections to this node."""
         self._latest: dict[NodeId, bytes] = {}
-        self._hops: dict[NodeId, NodeId] = {}
-        """For each sender whose latest message has come in an envelope, the node that has passed it on."""
+        self._hops: dict[tuple[NodeId, NodeId], NodeId] = {}
+        """For each sender and target whose latest message has come in an envelope, the node that has passed it on. A
+        client may take another way to each target."""
         self._passing: dict[tuple[NodeId, NodeId], bytes] = {}
         """The routing id for each sender and target, for connections to other nodes."""
 
@@ -51,7 +52,7 @@ class Routes:
         if sender is not None:
             self._latest[sender] = routing_id
             if self._hops:
-                self._hops.pop(sender, None)
+                self._hops.pop((sender, self._me), None)
         return sender
 
     def is_for_me(self, routing_id: bytes) -> bool:
@@ -74,19 +75,20 @@ class Routes:
             return None
         ends = NodeId(found[1].decode("ascii")), NodeId(found[2].decode("ascii"))
         _note_latest(self._passing, ends, routing_id, self._max_routes)
+        self._hops.pop(ends, None)
         return ends
 
     def passing_route(self, sender: NodeId, target: NodeId) -> bytes | None:
         """The routing id of the latest such connection; None if there is none."""
         return self._passing.get((sender, target))
 
-    def note_hop(self, origin: NodeId, hop: NodeId) -> None:
-        """A message of `origin` has come through `hop`."""
-        _note_latest(self._hops, origin, hop, self._max_routes)
+    def note_hop(self, sender: NodeId, target: NodeId, hop: NodeId) -> None:
+        """A message from `sender` to `target` has come through `hop`."""
+        _note_latest(self._hops, (sender, target), hop, self._max_routes)
 
-    def hop(self, to: NodeId) -> NodeId | None:
-        """The node through which `to` has last sent a message; None if there is none."""
-        return self._hops.get(to)
+    def hop(self, sender: NodeId, target: NodeId) -> NodeId | None:
+        """The node through which the latest such message has come; None: it has come directly, or there was none."""
+        return self._hops.get((sender, target))
 
     def route(self, to: NodeId) -> bytes | None:
         """The routing id of the latest connection from `to`; None if there is none."""
@@ -96,7 +98,7 @@ class Routes:
         """Remove the route to `to`, because it did not work or is no longer wanted. The next message from `to` creates
         a new one."""
         self._latest.pop(to, None)
-        self._hops.pop(to, None)
+        self._hops.pop((to, self._me), None)
 
     def _forget_oldest(self) -> None:
         oldest = next(iter(self._senders))

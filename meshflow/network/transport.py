@@ -258,7 +258,7 @@ class Transport:
 
     def has_route_to(self, peer: NodeId) -> bool:
         """Whether a connection to a peer exists, or can be opened."""
-        return peer in self._addresses or self.has_connection_from(peer) or self._routes.hop(peer) is not None
+        return peer in self._addresses or self.has_connection_from(peer) or self._routes.hop(peer, self.me) is not None
 
     def has_connection_from(self, peer: NodeId) -> bool:
         """Whether a peer has sent a message over a connection that it has opened to this node."""
@@ -306,8 +306,8 @@ class Transport:
         if envelope is None or envelope.hop_count >= MAX_HOPS or is_envelope(envelope.data):
             self.counts.bad += 1
             return
-        if envelope.origin != hop:
-            self._routes.note_hop(envelope.origin, hop)
+        if envelope.origin != hop and envelope.origin not in self._addresses:
+            self._routes.note_hop(envelope.origin, envelope.target, hop)
         if envelope.target == self.me:
             self._accept(envelope.origin, envelope.data)
         else:
@@ -440,19 +440,19 @@ class Transport:
         if len(checked) > LARGE_BYTES and isinstance(message, StoreAnswers) and to in self._stream_takers:
             return all(self.send(to, each) for each in self._large.send(to, checked, time.monotonic()))
         is_urgent = isinstance(message, MembershipMessage)
-        hop = self._next_hop(to)
-        if hop == to:
+        hop = self._next_hop(self.me, to)
+        if hop is None or hop == to:
             return self._count_send(self._send_frame(to, checked, is_urgent=is_urgent))
         return self._count_send(self._send_envelope(hop, Envelope(self.me, to, checked), is_urgent=is_urgent))
 
-    def _next_hop(self, to: NodeId) -> NodeId:
-        """A client is answered on the way by which its messages come."""
-        return self._tree.next_hop(to) if to in self._addresses else self._routes.hop(to) or to
+    def _next_hop(self, origin: NodeId, to: NodeId) -> NodeId | None:
+        """A client is answered on the way by which it has reached `origin`. None: it is connected to this node."""
+        return self._tree.next_hop(to) if to in self._addresses else self._routes.hop(to, origin)
 
     def _pass_on(self, envelope: Envelope) -> bool:
         """A client gets its messages without an envelope, over the connection that it has opened to their origin."""
-        if envelope.target in self._addresses or self._routes.hop(envelope.target) is not None:
-            return self._send_envelope(self._next_hop(envelope.target), envelope, is_urgent=False)
+        if (hop := self._next_hop(envelope.origin, envelope.target)) is not None:
+            return self._send_envelope(hop, envelope, is_urgent=False)
         route = self._routes.passing_route(envelope.target, envelope.origin)
         return route is not None and self._send_back(route, envelope.origin, envelope.target, envelope.data)
 

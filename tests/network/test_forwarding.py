@@ -4,6 +4,7 @@ from contextlib import closing
 
 import pytest
 
+from meshflow.network.client_connection import ClientConnection
 from meshflow.network.forwarding import Envelope
 from meshflow.network.mesh_key import make_key
 from meshflow.network.problems import WrongKey
@@ -12,7 +13,7 @@ from meshflow.protocol.member import Member
 from meshflow.protocol.messages import Probe
 from meshflow.protocol.wire import encode_message
 from meshflow.testing.lab.nodes import free_port
-from tests.network.loopback import Loopback, node_id, number_of
+from tests.network.loopback import KEY, Loopback, node_id, number_of
 from tests.patience import PATIENCE_S
 
 
@@ -145,3 +146,19 @@ def test_a_member_is_reached_through_its_new_gateway(nodes):
     nodes.loopback.expect(sender)
     sender.send(hidden.me, Probe(3))
     assert nodes.loopback.expect(hidden, 2) == [Probe(1), Probe(3)]
+
+
+def test_a_client_is_answered_on_the_way_that_it_has_chosen_for_each_node(nodes):
+    root = nodes.add()
+    login = nodes.add(root)
+    job = nodes.add(login)
+    ways = [(login, root), (job, login)]
+    links = [ClientConnection(node_id(99), KEY, nodes.records[to.me].destination_from(at.address)) for to, at in ways]
+    with closing(links[0]), closing(links[1]):
+        for link, (node, _) in zip(links, ways, strict=True):
+            link.send(AskStatus(1))
+            nodes.loopback.expect(node)
+        for link, (node, _) in zip(links, ways, strict=True):
+            node.send(link.me, Draining(1))
+            nodes.loopback.run(until=lambda link=link: link.receive(0) == Draining(1) or root.counts.dropped)
+    assert root.counts.dropped == 0
