@@ -435,7 +435,8 @@ class _Host:
         elif not is_loopback(host := self.address or seed.host):
             raise loopback_refusal(host)
         own = Address(host, 0 if host == seed.host else local.fixed_port)
-        if further:  # With several networks, the hosts may reach each other by another one than they reach this host.
+        # With several networks, hosts and jobs may reach each other by another one than they reach this host.
+        if further or self._request.pool_arguments:
             own = Address("::" if own.is_ipv6 else "0.0.0.0", own.port)
         return ["--bind", str(own), "--join", str(seed)]
 
