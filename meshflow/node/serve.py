@@ -234,7 +234,7 @@ async def _serve(options: NodeOptions, share: Share, opened: ExitStack) -> int:
     seed = ask(seeds)
     _refuse_outdated(seed, options.mesh)
     transport = _open_transport(options, ring, limits, seeds)
-    via = _first_gateways(transport, seed, _seeds(options.join), local)
+    via = _first_gateways(transport, seed, _possible_gateways(options), local)
     options = replace(options, preset=options.preset or ("local" if resolve(bind).is_loopback and not via else "lan"))
     member = replace(_member(options, transport, share.capacity.text(options.slots, loop.time())), via=via)
     member = replace(member, store_id=store_id, lifetime_s=share.lifetime_s, **locator.member_fields())
@@ -392,11 +392,16 @@ def _open_transport(options: NodeOptions, ring: KeyRing, limits: TransportSettin
     return Transport(me, key, bind, limits, advertise=options.advertise or "", toward=toward, others=others)
 
 
+def _possible_gateways(options: NodeOptions) -> list[str]:
+    """Only nodes that the user has named, because a restarted gateway remembers the nodes that were behind it. With
+    `--advertise`, the user wants direct links, so a wrong address must show."""
+    return [] if options.advertise else _seeds(options.join)
+
+
 def _first_gateways(
     transport: Transport, seed: Contact | None, joined: Sequence[str], local: Sequence[str]
 ) -> tuple[Gateway, ...]:
-    """The `via` with which a node begins. `seed` has answered first. Only a node that the user has named can be the
-    gateway, because a restarted gateway remembers the nodes that were behind it."""
+    """The `via` with which a node begins. `seed` has answered first, and `joined` are its `_possible_gateways`."""
     if seed is not None and seed.address in joined and is_known_gateway(seed, transport.address):
         log_gateway(seed)
         transport.use_gateway(seed.member.id, seed.address)
@@ -413,8 +418,8 @@ def _first_gateways(
 def _start_uplink(
     options: NodeOptions, shell: NodeLoop, ask: Callable[[Sequence[str]], Contact | None], opened: ExitStack
 ) -> None:
-    if options.join:
-        uplink = Uplink(shell, _seeds(options.join), ask)
+    if seeds := _possible_gateways(options):
+        uplink = Uplink(shell, seeds, ask)
         opened.callback(asyncio.create_task(uplink.run()).cancel)
 
 

@@ -270,7 +270,7 @@ def test_path_that_drops_large_packets(host: Host) -> None:
 @pytest.mark.parametrize(
     ("options", "code", "text"),
     [
-        (("--bind", "127.0.0.1:4700"), "loopback_address", "node b on b announces 127.0.0.1:4700"),
+        (("--advertise", "127.0.0.1"), "loopback_address", "node b on b announces 127.0.0.1:4700"),
         (("--advertise", A), "wrong_address", "reached node a"),
         pytest.param(("--advertise", "b.invalid"), "unknown_name", "announces b.invalid", marks=LONG),
         pytest.param(("--advertise", "10.213.77.9"), "dead_node|port_closed", "at 10.213.77.9:4700", marks=LONG),
