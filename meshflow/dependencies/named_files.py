@@ -149,6 +149,10 @@ class NamedFiles:
         """Add a pattern. The folders in which it is searched are none."""
         if pattern[0] in "/~":
             paths = self.resolve(pattern)
+            for folder in map(os.path.dirname, paths):
+                if not glob.has_magic(folder) and not states.access(folder, os.F_OK):  # It leaves no listing.
+                    self.paths[folder] = None
+                    self.absolute[folder] = None
         else:
             starts = [glob.escape(folder.rstrip("/")) for folder in self.folders]
             paths = [path for start in starts for path in possible_paths(f"{start}/{pattern}")]

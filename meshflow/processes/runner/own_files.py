@@ -2,6 +2,7 @@
 
 import os
 import posix
+import re
 import sys
 import tempfile
 from collections.abc import Iterable
@@ -20,8 +21,8 @@ _MAX_NAMED = 3
 
 _OF_SYSTEM = ("/usr", "/opt", "/var", "/run", "/snap", "/nix", "/tmp")
 _MIXED = ("/opt", "/tmp")
-_TEMPORARY = ("/tmp", "/var/tmp", "/var/folders")
-"""Those of Linux and macOS."""
+_OF_CLIENT = ("/tmp", "/var/tmp", "/var/folders", "/var/data", "/opt", "/run/media")
+"""Folders of the system in which Linux and macOS also have users' data."""
 _DOWNLOADS = ("nltk_data", "scikit_learn_data", "tensorflow_datasets", "seaborn-data", "mne_data", "cmdstan")
 """Packages fill these folders in a home folder by themselves."""
 _LIBRARIES = ("R", "perl5", "snap", "miniconda3", "anaconda3", "miniforge3", "micromamba")
@@ -36,20 +37,24 @@ _MODULE_FOLDERS = tuple(sys.path)
 _DATA_DISKS = ("data", "scratch", "work", "project", "projects", "nfs", "gpfs", "lustre", "Users", "Volumes")
 """A missing path may be a mere word, such as `/b/d` for `sed`. It counts if it begins with one of these folders, or
 with one that this host has."""
+_PLAIN_PATH = re.compile(r"(/[\w.+ -]+)+/[\w.+ -]{2,}")
+"""A client may have any folder. The commands of `sed` and `awk` end in one letter, or have other signs."""
 
 
 def is_own_data(path: str, top: str) -> bool:
     """Whether an absolute path is on a disk of this host, and is no program, setting, cache or temporary file. The
     folder `top` is the user's, wherever it is."""
-    inner = path.removeprefix(f"{top}/")
-    if "/." in f"/{inner}" or "cache" in inner.lower() or path.endswith(_CODE):
-        return False
-    if f"{path}/".startswith(_without_data(top)) or not dependency_name(path).startswith("/"):
-        return False
-    if not _is_local_folder(os.path.dirname(path)):
+    if not _has_data_name(path, top) or not _is_local_folder(os.path.dirname(path)):
         return False
     is_program = posix.access(path, os.X_OK) and not posix.access(f"{path}/", os.F_OK)  # `os.access` is observed.
     return not is_program and file_systems.is_local(path)
+
+
+def _has_data_name(path: str, top: str) -> bool:
+    inner = path.removeprefix(f"{top}/")
+    if "/." in f"/{inner}" or "cache" in inner.lower() or path.endswith(_CODE):
+        return False
+    return not f"{path}/".startswith(_without_data(top)) and dependency_name(path).startswith("/")
 
 
 def is_own_code(path: str, top: str) -> bool:
@@ -106,10 +111,12 @@ def disk_notes(record: bytes, folders: Iterable[str], submitter: str) -> list[No
         return []
     starts = tuple([f"{each}/" for each in folders])
     home = _home()
-    outside = (each for each in _used_paths(record) if not f"{each.name}/".startswith(starts) and _matters(each))
+    outside = (each for each in _used_paths(record) if not f"{each.name}/".startswith(starts))
 
     def is_data(used: Dependency) -> bool:
-        return _is_own(used.name, home) or _is_stray(used) or (is_client_name(submitter) and _is_temporary_data(used))
+        if _matters(used) and (_is_own(used.name, home) or _is_stray(used)):
+            return True
+        return is_client_name(submitter) and _may_mean_client(used)
 
     return _notes(Topic.OWN_DISK, host, filter(is_data, outside))
 
@@ -141,14 +148,16 @@ def _is_stray(used: Dependency) -> bool:
     return bool(top) and used.kind is Kind.READ and used.state != ABSENT and is_own_data(used.name, top)
 
 
-def _is_temporary_data(used: Dependency) -> bool:
-    """Whether the task has left a file in a temporary folder, or has listed one that this host lacks."""
-    top = next((each for each in _TEMPORARY if used.name.startswith(f"{each}/")), "")
-    if not top or used.name.startswith(tuple(states.stand_ins)):
+def _may_mean_client(used: Dependency) -> bool:
+    """No task runs on the computer of a client, so data in any folder of the host may be the wrong data. On a shared
+    disk, only a missing path counts."""
+    is_removed = used.kind is Kind.WROTE and used.state == ABSENT
+    if is_removed or used.kind is Kind.LINK or used.state == FOLDER or used.name.startswith(tuple(states.stand_ins)):
         return False
-    is_left = used.kind in (Kind.WROTE, Kind.APPENDED) and used.state != ABSENT
-    is_missed = used.kind is Kind.LISTED and not posix.access(used.name, os.F_OK)
-    return (is_left or is_missed) and is_own_data(used.name, top)
+    top = next((each for each in _OF_CLIENT if used.name.startswith(f"{each}/")), "/")
+    if not (_matters(used) or _PLAIN_PATH.fullmatch(used.name)) or not _has_data_name(used.name, top):
+        return False
+    return is_own_data(used.name, top) or (used.state == ABSENT and not posix.access(used.name, os.F_OK))
 
 
 def _used_paths(record: bytes) -> Iterable[Dependency]:

@@ -43,14 +43,20 @@ def test_in_temporary_and_optional_folders_only_what_was_read_is_data(home, path
     assert not notes_of(Dependency(Kind.WROTE, path, "digest"), Dependency(Kind.EXISTS, path, ABSENT))
 
 
-@pytest.mark.parametrize("folder", ["/tmp/of-laptop", "/var/tmp/of-laptop", "/var/folders/x/T/tmpab"])
-def test_a_client_is_told_of_temporary_folders_that_the_host_lacks_or_fills(home, folder):
+@pytest.mark.parametrize(
+    "folder", ["/tmp/of-laptop", "/var/tmp/of-laptop", "/var/folders/x/T/tmpab", "/opt/data", "/run/media/me/usb"]
+)
+def test_a_client_is_told_of_data_in_folders_of_the_system(home, folder):
     def of_client(*used):
         record = encode(Record("lab", used))
         return [note.detail for note in own_files.disk_notes(record, ["/data/project"], "me@laptop")]
 
     assert of_client(Dependency(Kind.LISTED, folder, "")) == [f"inputs on lab ({folder})"]
     assert of_client(Dependency(Kind.WROTE, f"{folder}/a", "digest")) == [f"outputs on lab ({folder}/a)"]
+    assert of_client(Dependency(Kind.EXISTS, folder, ABSENT)) == [f"inputs on lab ({folder})"]
+    assert of_client(Dependency(Kind.READ, f"{folder}/a", "digest")) == [f"inputs on lab ({folder}/a)"]
+    assert of_client(Dependency(Kind.EXISTS, "/raid7/raw", ABSENT)) == ["inputs on lab (/raid7/raw)"]
+    assert not of_client(Dependency(Kind.EXISTS, "/word/d", ABSENT), Dependency(Kind.EXISTS, "/word/{print}", ABSENT))
     assert not of_client(Dependency(Kind.WROTE, f"{folder}/a", ABSENT))
     assert not of_client(Dependency(Kind.WROTE, f"{folder}/cache/a", "digest"))
 
@@ -62,6 +68,13 @@ def test_words_and_folders_are_not(home):
 def test_a_shared_disk_is_not(home, monkeypatch):
     monkeypatch.setattr(own_files.file_systems, "is_local", lambda _: False)
     assert not notes_of(Dependency(Kind.READ, f"{home}/x.csv", "digest"))
+
+
+def test_a_client_is_told_of_a_path_that_a_shared_disk_lacks(home, monkeypatch):
+    monkeypatch.setattr(own_files.file_systems, "is_local", lambda _: False)
+    used = Dependency(Kind.READ, "/nfs/x.csv", "digest"), Dependency(Kind.LISTED, "/nfs/raw", "")
+    (note,) = own_files.disk_notes(encode(Record("lab", used)), ["/data/project"], "me@laptop")
+    assert note.detail == "inputs on lab (/nfs/raw)"
 
 
 def test_an_earlier_result_of_the_submitter_has_no_note(home):
