@@ -371,7 +371,7 @@ def test_a_step_with_many_inputs_gets_their_sidecars(client: Client, top: Path) 
 def test_an_edited_settings_file_repeats_a_step_without_files(
     client: Client, top: Path, monkeypatch: pytest.MonkeyPatch, file: str, command: str, tool: str
 ) -> None:
-    if not shutil.which(tool) and not find_spec(tool):
+    if not (find_spec(tool) if command.startswith("$python") else shutil.which(tool)):
         pytest.skip(f"needs {tool}")
     monkeypatch.chdir(top)
     write(top, {"scripts/env.py": "import dotenv\nprint(dotenv.dotenv_values('.env')['A'])"})
