@@ -180,6 +180,7 @@ class Topic(Enum):
     OTHER_NOTEBOOK = "other_notebook"
     DROPPED = "dropped"
     CHANGED_INPUTS = "changed_inputs"
+    REMOVED_INPUTS = "removed_inputs"
     LOST_PATHS = "lost_paths"
     UNWRITTEN = "unwritten"
     EDITED = "edited"

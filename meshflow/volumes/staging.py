@@ -8,7 +8,7 @@ Invariants:
 4. An input is a copy or a symbolic link, never a hard link. A step that changes a file through a link fails.
 5. The files to which an HDF5 input leads are there too, and the result depends on them.
 6. An input from outside of the volume is staged like the others (`places.py`). A step that changes its original fails.
-7. The user is told of all that a step has written and that is not kept, unless it is scratch.
+7. The user is told of all that a step has written or removed without effect on the volume, unless it is scratch.
 """
 
 import logging
@@ -343,8 +343,15 @@ class Staging:
             stale_files.warn_of_unwritten(self.storage, self._task, produced)
         if produced and self.storage.has_replaced:
             stale_files.warn_of_old_versions(self.storage)
-        changed = [path for path in self._inputs if not self._is_input(path) and os.path.lexists(path)]
-        self._tell_lost(Topic.CHANGED_INPUTS, changed)
+        altered = [path for path in self._inputs if not self._is_input(path)]
+        self._tell_lost(Topic.CHANGED_INPUTS, [*filter(os.path.lexists, altered)])
+        removed = filterfalse(os.path.lexists, altered)
+        self._tell_lost(Topic.REMOVED_INPUTS, [path for path in removed if self._stays(os.path.relpath(path, folder))])
+
+    def _stays(self, key: str) -> bool:
+        """Whether the original of a removed input remains, without a warning at the submission."""
+        is_foreseen = self._found is not None and any(covers(each, key) for each in self._found.own)
+        return not (is_foreseen or self._is_temporary(key) or self._is_output(key))
 
     def _tell_dropped(self) -> None:
         paths = [f"{self._working_folder.path}/{name}" for name in self._working_folder.removed]

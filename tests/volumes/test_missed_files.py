@@ -213,7 +213,8 @@ def test_files_that_a_step_removes_or_only_names_are_not_missed(client, top):
         step("folder", "rm -r masks/*", "inputs=['masks/']"),
         step("scratch", "echo new >> all.tmp && mkdir work && rm -r work && wc -l all.tmp && rm all.tmp"),
     )
-    assert notes(run(client, top, *function, *steps)) == "[]"
+    (note,) = completed(run(client, top, *function, *steps)).notes
+    assert "originals remain: folder (masks/a, masks/deep/b);" in note
     assert outputs(top)["scratch"] == b"1 all.tmp\n"
 
 

@@ -418,3 +418,22 @@ def test_a_cached_task_follows_the_files_in_its_query(client, top, monkeypatch, 
     write(top, {"in/a.csv": "x\n1\n100\n"})
     completed(run(client, top))
     assert (top / "total").read_text() == "101"
+
+
+@pytest.mark.parametrize(
+    ("command", "options", "is_told"),
+    [
+        ('for f in in/*.txt; do rm "$$f"; done', "", True),
+        ("find . -name '*.txt' -delete", "", True),
+        ("find in -type f | xargs rm", "", True),
+        ("$python clean.py", "", True),
+        ("mv in/a.txt moved", "inputs=['in/'], scratch=['moved']", True),
+        ("find in -type f -delete", "scratch=['*.txt']", False),
+        ("cat in/a.txt; rm in/a.txt", "", False),  # The submission has warned.
+    ],
+)
+def test_a_step_that_removes_files_by_computed_names_is_told(client, top, command, options, is_told):
+    write(top, {"clean.py": "import glob, os\nfor each in glob.glob('in/*'): os.remove(each)"})
+    told = notes(run(client, top, step("clean", command, options)))
+    assert ("originals remain: clean (in/a.txt)" in told) is is_told
+    assert (top / "in/a.txt").exists()

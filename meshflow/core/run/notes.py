@@ -203,6 +203,10 @@ WORDINGS = {
         "steps have changed copies of inputs, which were not kept: ",
         "write the result to an output, or name them in scratch=",
     ),
+    Topic.REMOVED_INPUTS: Wording(
+        "steps have removed or moved only their own copies of inputs, so the originals remain: ",
+        "mark an intermediate file as temp(), remove others after the run, or if they may stay, name them in scratch=",
+    ),
     Topic.LOST_PATHS: Wording(
         "outputs have paths into working folders, which were removed: ",
         "if these paths are needed, write them as the step gets them, and not as absolute ones",
