@@ -38,6 +38,8 @@ class Project(Struct, tag=245):
     """Other paths to its files: those of the first folder through a link, and the targets of the links in it."""
     outer_names: tuple[tuple[bytes, ...], ...] = ()
     """As `parent_names`, for the folders above the parent, from the innermost."""
+    beside_scripts: tuple[bytes, ...] = ()
+    """Only for a client: the paths of the other entries in the folders of its submitted code, except for `names`."""
 
     @property
     def path(self) -> str:

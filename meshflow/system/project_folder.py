@@ -2,7 +2,7 @@
 
 import os
 import socket
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from itertools import islice
 from pathlib import PurePath
@@ -39,6 +39,15 @@ def client_project(folder: str, script_folder: str) -> Project | None:
     name = process_user()
     folders = tuple(replace(each, host=name) for each in project.folders)
     return replace(project, folders=folders, aliases=tuple(replace(each, host=name) for each in project.aliases))
+
+
+def with_data_beside(project: Project, sources: Collection[str]) -> Project:
+    """The project of a client with the entries beside these files, which its scripts may list."""
+    known = {*sources}
+    folders = sorted(each for each in {*map(os.path.dirname, known)} if source_name(each) != project.path)
+    paths = (os.fsdecode(entry.path) for folder in folders for entry in _entries_of(folder, _MAX_NAMES))
+    others = (os.fsencode(source_name(path)) for path in paths if path not in known)
+    return replace(project, beside_scripts=tuple(sorted(islice(others, _MAX_CLIENT_NAMES))))
 
 
 def _project_at(

@@ -22,6 +22,7 @@ from meshflow.errors import WorkflowError
 from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.protocol.project import behind_stand_ins
 from meshflow.sources.script import current_folder
+from meshflow.system import lookup_watch
 from meshflow.system.shell_syntax import ShellText
 from meshflow.tasks.command_step import Command, CommandStep, Launch, arguments_of
 from meshflow.volumes.keys import format_keys, is_scratch, trees_of
@@ -68,14 +69,9 @@ class UsedScripts:
         observer.record_scripts({path: self._dependencies[key] for path, key in places.items()})
         is_on_client = _stands_for_client(os.fspath(cwd))
         if outdated := sorted(places) if is_on_client else self._outdated(places):
-            with observer.paused():
-                for path in () if is_on_client else filter(os.path.exists, outdated):
-                    self.scripts.warn_of_version(places[path], "this host")
-            for command in () if is_on_client else self._commands:  # The copy has links to the data beside the scripts.
-                observer.record_command(arguments_of(command), NOWHERE if self._step.has_files else str(cwd), self._env)
-            for key in () if self._step.has_files else sorted(self.relative):
-                observer.record_command([f"{self.scripts.project}/{key}"], self.scripts.project, self._env)
-            with self._temporary_copy() as copy:
+            if not is_on_client:
+                self._record_host_data({path: places[path] for path in outdated}, str(cwd))
+            with self._temporary_copy(has_host_data=not is_on_client) as copy:
                 with observer.paused(), _outside_stand_in():
                     launch = self._redirected(copy, {places[path] for path in outdated})
                 with self._linked_to_stand_in(copy, os.fspath(cwd)) if is_on_client else nullcontext():
@@ -84,6 +80,16 @@ class UsedScripts:
         yield Launch(self._commands, staged)
         if edited := self._outdated(places):
             observer.add(Dependency(Kind.UNKNOWN, f"{edited[0]} was edited while the task ran"))
+
+    def _record_host_data(self, outdated: Mapping[str, str], cwd: str) -> None:
+        """The temporary copy has links to the data beside the scripts. `outdated` has their keys by their paths."""
+        with observer.paused():
+            for path in filter(os.path.exists, outdated):
+                self.scripts.warn_of_version(outdated[path], "this host")
+        for command in self._commands:
+            observer.record_command(arguments_of(command), NOWHERE if self._step.has_files else cwd, self._env)
+        for key in () if self._step.has_files else sorted(self.relative):
+            observer.record_command([f"{self.scripts.project}/{key}"], self.scripts.project, self._env)
 
     def from_start(self, key: str) -> str:
         """The path of a script from the folder in which the commands start."""
@@ -101,8 +107,8 @@ class UsedScripts:
             return sorted(path for path, key in places.items() if not self.scripts.is_at(key, path))
 
     @contextmanager
-    def _temporary_copy(self) -> Iterator[str]:
-        """A folder with the scripts, and with links to the data that the host has beside the scripts."""
+    def _temporary_copy(self, *, has_host_data: bool) -> Iterator[str]:
+        """A folder with the scripts, and possibly with links to the data that the host has beside the scripts."""
         given = {*self.keys}
 
         def is_needless(path: Path) -> bool:
@@ -111,7 +117,7 @@ class UsedScripts:
 
         with observer.only_added(), working_folder() as copy, retain_on_failure(self._step.name, copy, is_needless):
             self.copy_to(copy)
-            for tree in _trees(self.keys):
+            for tree in _trees(self.keys) if has_host_data else ():
                 for entry in states.entries_of(f"{self.scripts.project}/{tree}"):
                     key = tree + entry.name
                     if not key.endswith((*SUFFIXES, "__pycache__")) and not (copy / key).exists():
@@ -129,18 +135,28 @@ class UsedScripts:
     def _linked_to_stand_in(self, copy: str, stand_in: str) -> Iterator[None]:
         """A script may find the files of a client through its own path. They must be listed, and their use noticed."""
         project = behind_stand_ins[stand_in]
-        top = os.path.normpath(os.path.join(copy, os.path.relpath(project.path, self.scripts.project)))
+        at_top = (f"{project.path}/{os.fsdecode(name)}" for name in project.names)
+        trees = _trees(self.keys)
         links = []
         with observer.paused():
-            names = map(os.fsdecode, project.names) if f"{top}/".startswith(f"{copy}/") and os.path.isdir(top) else ()
-            for name in names:
-                if not name.endswith((*SUFFIXES, "__pycache__")) and not os.path.lexists(f"{top}/{name}"):
-                    os.symlink(f"{stand_in}/{name}", f"{top}/{name}")
-                    links.append(f"{top}/{name}")
+            for path in (*at_top, *map(os.fsdecode, project.beside_scripts)):
+                key = path.removeprefix(f"{self.scripts.project}/")
+                is_data = key[: key.rfind("/") + 1] in trees and not key.endswith((*SUFFIXES, "__pycache__"))
+                if is_data and not os.path.lexists(f"{copy}/{key}"):
+                    os.symlink(f"{stand_in}/{os.path.relpath(path, project.path)}", f"{copy}/{key}")
+                    links.append(f"{copy}/{key}")
+            has_imports = any(key.endswith(".py") for key in self.keys)  # Python lists the folder of its script.
+            is_watched = not has_imports and lookup_watch.sees_listings(copy)
+            link_in = {os.path.dirname(link): link for link in links if is_watched}
+            watch = lookup_watch.LookupWatch((), link_in, copy)
+            watch.start()
         try:
             yield
         finally:
             with observer.paused():
+                watch.stop()
+                for folder in watch.listed:  # `find -type f` skips links without following them.
+                    os.path.exists(link_in[folder])
                 for link in filter(os.path.islink, links):  # Our own look at the copy would follow them.
                     os.unlink(link)
 

@@ -253,6 +253,26 @@ def test_a_script_that_looks_for_data_beside_itself_fails_and_names_it(project, 
     assert "it uses results" in project.run("run pipeline.py", 3)
 
 
+@pytest.mark.parametrize("code", ['cat "$(dirname "$0")"/*.csv; true', 'find "${0%/*}" -type f'])
+def test_a_script_that_looks_for_data_in_its_subfolder_fails_and_names_it(project, code):
+    project.write({"tools/fit/new.csv": "", "tools/fit/look.sh": code})
+    project.script('pipeline = workflow(lambda: ShellTask("look", "sh tools/fit/look.sh")())')
+    assert "it uses tools" in project.run("run pipeline.py", 3)
+
+
+def test_a_script_lists_the_names_that_the_laptop_has_beside_it(project):
+    code = "import os; print([each for each in os.listdir(os.path.dirname(__file__)) if each.endswith('sv')])"
+    project.write({"tools/new.csv": "", "tools/look.py": code, "tools/plain.sh": "echo plain"})
+    project.write({"tools/old.csv": ""}, project.far.server)
+    project.script("""
+@workflow
+def pipeline():
+    ShellTask("look", "python tools/look.py")()
+    ShellTask("plain", "sh tools/plain.sh")()
+""")
+    assert "['new.csv']" in project.run("run pipeline.py")
+
+
 def test_a_large_result_after_a_step_crosses_the_line_once(project):
     project.script(f"""
 @task
@@ -525,15 +545,18 @@ with meshflow.Client(connect="{CONNECT}") as client:
     print(client.submit(use_scratch).result(), flush=True)
     client.submit(glob.glob, "/tmp/of-laptop/*.csv").result()
     client.submit(save, "/tmp/results/a.txt").result()
+with meshflow.Client(connect="{CONNECT}") as client:
+    client.submit(os.system, "cat /raid7/raw/*.csv 2>/dev/null | sed /word/d").result()
 """
 
 
 def test_a_call_that_uses_the_temporary_folder_of_a_host_for_data_is_named(project):
     project.write({"calls.py": HEAD + TEMPORARY})
-    scratch, missed, written = project.run("python calls.py").splitlines()
+    scratch, missed, written, in_command = project.run("python calls.py").splitlines()
     assert scratch == "[]"
     assert "inputs on lab1 (/tmp/of-laptop)" in missed
     assert "outputs on lab1 (/tmp/results/a.txt)" in written
+    assert "inputs on lab1 (/raid7/raw)" in in_command
 
 
 DASK = f"""

@@ -16,7 +16,7 @@ from meshflow.session.connection.mesh import Mesh
 from meshflow.session.runs.folders import is_seen_by_nodes
 from meshflow.system.folder_identity import is_own_folder, own_path
 from meshflow.system.platforms import IS_LINUX
-from meshflow.system.project_folder import client_project, project_at, with_aliases
+from meshflow.system.project_folder import client_project, project_at, with_aliases, with_data_beside
 
 
 def with_project(submission: Submission, mesh: Mesh, placement: Placement, *, node_folder: bool) -> Submission:
@@ -46,10 +46,17 @@ def _on_client(submission: Submission, mesh: Mesh, folder: str) -> Project | Non
     is_served = any(each.identity.is_of_client for each in submission.spec.folders)
     if not (is_served or submission.client_files is ClientFiles.ALWAYS) or submission.has_parts or mesh.has_own_node():
         return None
-    project = client_project(folder, _script_folder(submission.source))
+    project = _client_project(submission, folder)
     if project is None or is_served:
         return project
     return None if is_seen_by_nodes(mesh, replace(project.folders[0], host=socket.gethostname())) else project
+
+
+def _client_project(submission: Submission, folder: str) -> Project | None:
+    project = client_project(folder, _script_folder(submission.source))
+    if project is None or submission.snapshot is None:
+        return project
+    return with_data_beside(project, submission.snapshot.paths.values())
 
 
 def with_earlier_project(submission: Submission, earlier: Project) -> Submission:
@@ -57,7 +64,7 @@ def with_earlier_project(submission: Submission, earlier: Project) -> Submission
     packed, because this host may have an outdated copy."""
     if earlier.is_on_client and is_own_folder(earlier.folders[0]):
         folder = _chosen_folder(submission) or own_path(earlier.folders[0])
-        return _with(submission, client_project(folder, _script_folder(submission.source)) or earlier)
+        return _with(submission, _client_project(submission, folder) or earlier)
     if not IS_LINUX or earlier.folders[0].host != socket.gethostname():
         return _with(submission, earlier)
     renewed = _project_at(_chosen_folder(submission) or earlier.path, submission.source, earlier.queues)
