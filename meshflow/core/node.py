@@ -354,7 +354,7 @@ class Node:
             case Holding(attempts=attempts, granted=granted, received=received, answers=answers):
                 self._runs.dispatcher.demand(sender, granted, received, now)
                 stuck = [each for each in message.stuck if each[1] != NO_STORE or self._standing.is_steady(now)]
-                return self._runs.on_holding(sender, attempts, now, answers, stuck)
+                return self._runs.on_holding(sender, attempts, now, answers, stuck, message.running_times)
             case Cancel(attempts=attempts, are_lost=True):
                 self._worker.refuse(attempts)
             case Cancel(attempts=attempts):
@@ -568,6 +568,7 @@ class Node:
         """This node could not run for `seconds`; `worked_s` is as in `Membership.loop_was_late`. A node that is stopped
         again and again keeps its jobs, because it might never start one otherwise."""
         self.membership.loop_was_late(seconds, now, worked_s)
+        self._worker.running_times.note_stop(seconds - worked_s, now)
         if self.membership.may_seem_dead(seconds - worked_s) and not self.membership.is_starved(now):
             self._worker.woke_up(now)
             self._runs.doubt(now)

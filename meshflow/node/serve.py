@@ -69,6 +69,7 @@ from meshflow.store.store_thread import StoreThread
 from meshflow.system import host_resources, pinned_code
 from meshflow.system.file_locks import is_locked, lock_folder
 from meshflow.system.folder_identity import own_view
+from meshflow.system.shared_disks import own_disk_groups
 from meshflow.values.shelf import Shelf, default_limit_bytes
 from meshflow.values.spool import FileSpool
 from meshflow.version import BUILD, __version__
@@ -491,6 +492,7 @@ def _member(options: NodeOptions, transport: Transport, resources: str) -> Membe
         resources=resources,
         software=installed().digest,
         python=PYTHON,
+        disk_groups=own_disk_groups(),
         notifies=options.notices.has_recipients and TROUBLE in options.notices.when,
         notified_states=options.notices.states,
     )

@@ -185,6 +185,8 @@ class Member(Struct, tag=46):
     """The folders that clients serve through this node (`node/client_folders.py`)."""
     via: tuple[Gateway, ...] = ()
     """If others cannot connect to it: its gateway, then the gateway of that one, and so on."""
+    disk_groups: tuple[str, ...] = ()
+    """Members without a common group write to different disks (`system/shared_disks.py`). Empty: unknown."""
 
     @property
     def addresses(self) -> tuple[str, ...]:
@@ -258,6 +260,13 @@ def with_fallback_queues(living: Sequence[Member]) -> Sequence[Member]:
         return living
     fallbacks = {each.id: replace(each, queues=(*each.queues, *unserved)) for each in able}
     return [fallbacks.get(each.id, each) for each in living]
+
+
+def may_share_disks(one: Member, other: Member) -> bool:
+    """Whether a path may lead to the same file for both."""
+    if one.host == other.host or not one.disk_groups or not other.disk_groups:
+        return True
+    return any(group in other.disk_groups for group in one.disk_groups)
 
 
 def keeper_name(node: str) -> str:

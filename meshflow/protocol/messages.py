@@ -333,6 +333,8 @@ class Holding(Struct, tag=12):
     """The run of the Owned message that this answers; None: this is not an answer."""
     stuck: tuple[tuple[Attempt, str], ...] = ()
     """Those that would end sooner on another host, each with the cause."""
+    running_times: tuple[tuple[Attempt, float], ...] = ()
+    """The seconds for which the long ones have run, without stops of the node; infinity: it has completed."""
 
 
 class Cancel(Struct, tag=13):

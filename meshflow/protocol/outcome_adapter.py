@@ -95,6 +95,7 @@ _NOTE_STARTS = {
     ),
     Topic.DEAD_CALLER: "note: tasks have died, and may not have cleaned up: ",
     Topic.RECOMPUTED: "note: finished tasks have run again, because their large results were lost with a node: ",
+    Topic.SECOND_START: "note: tasks have also started elsewhere while their nodes were absent: ",
     Topic.NO_CLEANUP: (
         "note: interrupted tasks may not have cleaned up, because another run may have used their instruments: "
     ),

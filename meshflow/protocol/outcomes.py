@@ -145,6 +145,7 @@ class Topic(Enum):
     LOST_INSTRUMENT = "lost_instrument"
     NO_CLEANUP = "no_cleanup"
     DEAD_CALLER = "dead_caller"
+    SECOND_START = "second_start"
     RECOMPUTED = "recomputed"
     BLOCKED_CLEANUP = "blocked_cleanup"
     REFUSED_CALL = "refused_call"

@@ -354,14 +354,12 @@ def test_node_presumed_dead_is_neither_acknowledged_nor_cancelled_while_its_task
     assert driven.write() == ([], [], [])
 
 
-@pytest.mark.parametrize("is_other_lost", [False, True])
-def test_attempt_does_not_go_on_if_its_task_was_given_to_another_node(is_other_lost: bool) -> None:
+def test_attempt_does_not_go_on_if_a_later_one_was_lost_too() -> None:
     driven = DrivenDag(dag("a"))
     driven.hand_out(0)
     driven.owner.liveness.node_gone(ANN)
     driven.hand_out(0, to=BOB)
-    if is_other_lost:
-        driven.owner.liveness.node_gone(BOB)
+    driven.owner.liveness.node_gone(BOB)
     assert not driven.owner.liveness.node_back(ANN, 0.0)
     assert driven.report(finished(attempt(0))) == [Emit(ResultDiscarded(*attempt(0), ANN))]
 

@@ -377,7 +377,7 @@ def test_held_attempts_are_listed_to_owners_every_second() -> None:
     working.worker.flush(0.01)
     assert sent(working.worker.flush(0.9), Holding) == []
     reported = [
-        Send(ANN, Holding((attempt(0), attempt(1)), 0, 0)),
+        Send(ANN, Holding((attempt(0), attempt(1)), 0, 0, running_times=((attempt(0), math.inf),))),
         Send(BOB, Holding((attempt(0, run=OTHER_RUN),), 0, 0)),
     ]
     assert working.worker.flush(1.0)[-2:] == reported

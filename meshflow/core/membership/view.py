@@ -60,7 +60,7 @@ def record_length(record: Member) -> int:
     """The number of characters in the text fields of `record`, plus one for each queue."""
     texts = (record.id, record.address, record.name, record.host, record.store, record.mesh, *record.queues)
     texts += (record.software, record.ailment[_AILMENT_LENGTH:], *(f"{host} " for host in record.further_hosts))
-    texts += (*record.limits, record.python, *map(str, record.client_folders))
+    texts += (*record.limits, record.python, *map(str, record.client_folders), *record.disk_groups)
     for gateway in record.via:
         texts += (f"{gateway.node} ", *(f"{each} " for each in gateway.addresses))
     if record.replica is not None:

@@ -4,7 +4,7 @@ Nodes send lists of their attempts as heartbeats, and a silent node is asked for
 
 Invariants:
 1. A node that was declared dead is not heard while one of its attempts may still go on (`absent_nodes.py`). It repeats
-   its reports when it is a member again.
+   its reports when it is a member again, and has listed its attempts.
 2. A change of the owner costs a task no loss, unless a node is gone with it for the first time, which the task may
    have killed.
 3. A task whose node does not know of its attempt is UNLOGGED until an append succeeds. Another owner may have
@@ -12,7 +12,7 @@ Invariants:
 """
 
 import math
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from meshflow.core.dispatch.dispatch import Dispatcher
 from meshflow.core.lifetime import needs_after_cut
@@ -46,7 +46,7 @@ class Liveness:
         receipts: Receipts,
         settings: OwnerSettings,
     ) -> None:
-        self.absent = AbsentNodes(scheduler.fold, scheduler.active)
+        self.absent = AbsentNodes(scheduler.fold, scheduler.active, dispatcher)
         self._scheduler, self._attempts, self._takeover, self._placement = scheduler, attempts, takeover, placement
         self._dispatcher, self._receipts, self._settings = dispatcher, receipts, settings
         self._fold, self._log, self._active = scheduler.fold, scheduler.log, scheduler.active
@@ -56,7 +56,7 @@ class Liveness:
 
     def awaits(self, node: NodeId) -> bool:
         """Whether it matters if the node lists no attempt of this run."""
-        return self._takeover.inquiry.awaits(node) or self._active.has(node)
+        return self._takeover.inquiry.awaits(node) or self._active.has(node) or self.absent.is_awaited(node)
 
     def on_holding(
         self, sender: NodeId, listed: Sequence[Attempt], now: float, *, is_answer: bool = True
@@ -162,6 +162,17 @@ class Liveness:
         for attempt in resumed:
             self._attempts.adopt(attempt, node, now)
         return bool(resumed)
+
+    def keep_ahead(self, node: NodeId, running_times: Mapping[Attempt, float], now: float) -> list[Effect]:
+        """A node has said how long its attempts have run. If it was absent, they may replace later ones."""
+        effects: list[Effect] = []
+        for attempt in self.absent.ahead(node, running_times, now):
+            task = attempt.task
+            name = self._attempts.names.get(node, node)
+            effects += self._attempts.take_back([task], f"node {name} is back, and attempt {attempt.attempt} is ahead")
+            self._attempts.adopt(attempt, node, now)
+            self._attempts.warn(Topic.SECOND_START, task)
+        return effects
 
     def guest_left(self, guest: Member, now: float) -> list[Effect]:
         """A node with a lifetime has left, and has preempted its attempts. Their tasks get more time."""

@@ -291,6 +291,7 @@ class Owner:
         now: float,
         answers: RunId | None = None,
         stuck: Sequence[tuple[Attempt, str]] = (),
+        running_times: Sequence[tuple[Attempt, float]] = (),
     ) -> list[Effect]:
         """A node lists all its attempts of the runs that this node manages. `answers` is the run about which this node
         has asked; None: it has not asked."""
@@ -304,6 +305,8 @@ class Owner:
             dag = self._dags.get(run)
             if dag is not None and (run in by_run or dag.liveness.awaits(sender)):
                 self._agenda.touch(run)
+                if answers is None:  # Answers have no times.
+                    effects += dag.liveness.keep_ahead(sender, dict(running_times), now)
                 effects += dag.liveness.on_holding(sender, by_run.get(run, ()), now, is_answer=run == answers)
                 effects += dag.liveness.on_stuck(sender, stuck)
         return effects

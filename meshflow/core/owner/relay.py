@@ -94,6 +94,7 @@ class Relay:
             return [Send(sender, SignalAnswer(signal.key, {}))]
         if signal.action == CONFIRM:
             if self._is_current(signal.key):  # This owner may be outdated too, which the log shows.
+                self.dag.liveness.absent.forget(task_of(signal.key))
                 self.dag.log.add(then=[Send(sender, SignalAnswer(signal.key, {}))], checks_ownership=True)
             return []
         if signal.action == END_CALLS and not self._is_current(signal.key):

@@ -49,7 +49,7 @@ class Takeover:
         if attempt.task not in self._active or attempt.epoch >= self._log.epoch or attempt in self._attempts.cancelled:
             return False
         logged, _ = self._active.get(attempt.task)
-        return logged.epoch <= attempt.epoch and logged.attempt < attempt.attempt < _MAX_NUMBER
+        return logged.epoch <= attempt.epoch and self._fold.attempts[attempt.task] < attempt.attempt < _MAX_NUMBER
 
     def adopt(self, attempt: Attempt, node: NodeId, now: float) -> bool:
         """A node has listed an attempt that is not current. Returns whether the attempt is adopted, or may still be."""

@@ -72,6 +72,10 @@ WORDINGS = {
         "finished tasks have run again, because their large results were lost with a node: ",
         "if they have side effects or varying results, give them persist=True",
     ),
+    Topic.SECOND_START: Wording(
+        "tasks have also started elsewhere while their nodes were absent: ",
+        "the first attempts went on, so if these tasks change shared data, such as a database, check it",
+    ),
     Topic.NO_CLEANUP: Wording(
         "interrupted tasks may not have cleaned up, because another run may have used their instruments: ",
         "check what they have left behind",

@@ -32,6 +32,7 @@ from meshflow.core.worker.held_jobs import NO_OWNER, HeldJob, HeldJobs
 from meshflow.core.worker.outbox import FEW_REPORTS, FEW_REPORTS_DELAY, Outbox, Outboxes
 from meshflow.core.worker.pace import BRIEF_S, Pace, kind_of, median_s
 from meshflow.core.worker.recent import Recent
+from meshflow.core.worker.running_times import RunningTimes
 from meshflow.core.worker.signals import PendingSignals
 from meshflow.core.worker.waiting_callers import WaitingCallers, suspended_report
 from meshflow.core.worker.worker_settings import WorkerSettings
@@ -111,6 +112,7 @@ class Worker:
         """The attempts that make no progress, each with the cause."""
         self._stuck_since: dict[Attempt, float] = {}
         self._held = HeldJobs()
+        self.running_times = RunningTimes(self._held)
         self._credit = Credit(settings.linger_s, self._held.count_by_owner)
         self.user_turns = self._credit.user_turns
         self.bookings = Bookings(settings.slots, settings.capacity)
@@ -322,6 +324,8 @@ class Worker:
         is_short_step = report.files and own_s < min(BRIEF_S, self._stale_s)  # Otherwise jobs would become stale.
         if (held := self._end((report.attempt,), own_s, now, _FILES_SHARE if is_short_step else 1.0)) is None:
             return
+        if report.state is State.COMPLETED:
+            self.running_times.note_completed(report.attempt, own_s)
         if held.is_cancelled and report.state is State.FAILED:
             # An owner has ended it. If another owner still counts it, this must not look like a failure.
             report = replace(report, state=State.CANCELLED)
@@ -645,10 +649,12 @@ class Worker:
         recipients = {} if self._holding_at == math.inf else self._held.by_owner(self._outboxes)  # Not at once.
         self._holding_at = now + self.settings.holding_s
         stuck = self._hopeless(now)
-        return [
-            Send(owner, Holding(attempts, *self._credit.totals(owner), stuck=tuple(stuck.get(owner, ()))))
-            for owner, attempts in recipients.items()
-        ]
+        effects: list[Effect] = []
+        for owner, attempts in recipients.items():
+            times = self.running_times.of(attempts, now)
+            holding = Holding(attempts, *self._credit.totals(owner), None, tuple(stuck.get(owner, ())), times)
+            effects.append(Send(owner, holding))
+        return effects
 
     def _hopeless(self, now: float) -> dict[NodeId, list[tuple[Attempt, str]]]:
         """The stuck attempts of each owner that are not worth waiting for (invariant 7)."""

@@ -109,6 +109,7 @@ class Cluster:
             build=BUILD,
             resources=capacity.text(slots, self.now),
             lifetime_s=lifetime_s,
+            disk_groups=(id_,),
         )
         settings = replace(self._settings, worker=replace(self._settings.worker, slots=slots, capacity=capacity))
         rng = random.Random(self.rng.random())

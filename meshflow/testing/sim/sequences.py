@@ -3,18 +3,20 @@
 A host is *healthy* except during its own fault and for `RECOVERY_S` after it. A cut link leaves both hosts healthy.
 
 1. All runs complete.
-2. A task that has started on a host does not start again as long as that host stays healthy. The exception is
-   the job of an earlier attempt that TCP delivers late to a host that is coming back.
+2. A task that has started on a host does not start again as long as that host stays healthy. The exceptions are
+   the job of an earlier attempt that TCP delivers late to a host that is coming back, and an attempt that has given way
+   to an earlier one.
 """
 
 import math
 import random
 from collections.abc import Callable
 from dataclasses import dataclass
-from itertools import accumulate
+from itertools import accumulate, pairwise
 
 from meshflow.ids import NodeId, RunId
-from meshflow.protocol.records import State
+from meshflow.protocol.records import State, TaskStarted
+from meshflow.testing.sim.checks import log_of
 from meshflow.testing.sim.cluster import Cluster
 from meshflow.testing.sim.programs import Program, define, workflow
 from meshflow.testing.sim.tcp import STALL_S, Tcp
@@ -171,12 +173,18 @@ class FaultSequence:
     def _is_healthy(self, node: NodeId, since: float, until: float) -> bool:
         return not any(each == node and first <= until and since <= last for each, first, last in self._unhealthy)
 
+    def _is_replaced(self, execution: Execution) -> bool:
+        run, task, number, _ = execution.attempt
+        entries = (entry for batch in log_of(self._cluster, run) for entry in batch.entries)
+        numbers = [entry.attempt for entry in entries if isinstance(entry, TaskStarted) and entry.task == task]
+        return any(before == number > after for before, after in pairwise(numbers))
+
     def _check_starts(self) -> None:
         by_task: dict[tuple[str, int], list[Execution]] = {}
         for again in self._cluster.world.executions:
             earlier = by_task.setdefault(again.attempt[:2], [])
             is_coming_back = not self._is_healthy(again.node, again.started_at, again.started_at)
-            for first in [each for each in earlier if not each.has_planned_failure]:
+            for first in [each for each in earlier if not (each.has_planned_failure or self._is_replaced(each))]:
                 is_late_job = is_coming_back and again.attempt.attempt < first.attempt.attempt
                 require(
                     is_late_job or not self._is_healthy(first.node, first.started_at, again.started_at),

@@ -1,0 +1,118 @@
+"""When a node returns, the attempt that is further ahead goes on."""
+
+import math
+
+import pytest
+
+from meshflow.core.worker.held_jobs import HeldJobs
+from meshflow.core.worker.running_times import RunningTimes
+from meshflow.protocol.effects import Emit, Send
+from meshflow.protocol.events import ResultDiscarded
+from meshflow.protocol.jobs import TaskJob
+from meshflow.protocol.messages import Cancel
+from meshflow.protocol.outcome_adapter import read_outcome
+from meshflow.protocol.outcomes import Topic
+from meshflow.protocol.records import RunEnded, State
+from meshflow.system.shared_disks import has_exports, has_network_disk
+from tests.core.builders import ANN, BOB, ME, attempt, dag, finished, member, task
+from tests.core.driven import DrivenDag
+
+APART = ("kernel 1",), ("kernel 2", "network")
+SHARED = ("kernel 1", "network"), ("kernel 2", "network")
+
+
+def after_outage(disks=APART, **options):
+    """ANN has had the first attempt since 0 s, and BOB the second since 100 s."""
+    driven = DrivenDag(dag("a", "", task("a", **options)))
+    hosts = [member(node, host=node, disk_groups=groups) for node, groups in zip((ANN, BOB), disks, strict=True)]
+    driven.dispatcher.set_members([member(ME), *hosts])
+    driven.hand_out(0)
+    driven.owner.liveness.node_gone(ANN)
+    driven.hand_out(0, to=BOB, now=100.0)
+    return driven
+
+
+def come_back(driven, ran_s, now=110.0):
+    """Returns the cancellations."""
+    liveness = driven.owner.liveness
+    liveness.node_back(ANN, now)
+    liveness.keep_ahead(ANN, {attempt(0): ran_s}, now)
+    liveness.on_holding(ANN, [attempt(0)], now, is_answer=False)
+    return [each for each in driven.write(now).released if isinstance(each.message, Cancel)]
+
+
+@pytest.mark.parametrize("ran_s", [11.0, math.inf])
+def test_the_first_attempt_replaces_the_second_if_it_is_ahead(ran_s):
+    driven = after_outage()
+    assert come_back(driven, ran_s) == [Send(BOB, Cancel((attempt(0, 2),)))]
+    assert driven.report(finished(attempt(0, 2)), by=BOB) == [Emit(ResultDiscarded(*attempt(0, 2), BOB))]
+    driven.report(finished(attempt(0)))
+    assert (driven.fold.states, driven.fold.ends[0].attempt) == ([State.COMPLETED], 1)
+    assert not driven.fold.history.losses[0]
+    (end,) = [entry for entry in driven.write().entries if isinstance(entry, RunEnded)]
+    assert [note.topic for note in read_outcome(end).notes] == [Topic.SECOND_START]
+
+
+@pytest.mark.parametrize(
+    ("ran_s", "disks", "options"),
+    [(9.0, APART, {}), (11.0, SHARED, {}), (11.0, ((), ("kernel 2",)), {}), (11.0, APART, {"needs": "camera=1"})],
+    ids=["behind", "shared disk", "unknown disks", "instrument"],
+)
+def test_otherwise_the_second_attempt_goes_on(ran_s, disks, options):
+    assert come_back(after_outage(disks, **options), ran_s) == [Send(ANN, Cancel((attempt(0),)))]
+
+
+def test_a_step_has_its_own_folder_even_on_a_shared_disk_until_it_saves_an_output():
+    assert come_back(after_outage(SHARED, has_files=True), 11.0) == [Send(BOB, Cancel((attempt(0, 2),)))]
+    driven = after_outage(SHARED, has_files=True)
+    driven.owner.liveness.absent.forget(0)
+    assert come_back(driven, 11.0) == [Send(ANN, Cancel((attempt(0),)))]
+
+
+def test_a_result_from_the_absence_is_not_discarded_before_the_decision():
+    driven = after_outage()
+    assert driven.report(finished(attempt(0))) == []
+    driven.owner.liveness.node_back(ANN, 110.0)
+    assert driven.report(finished(attempt(0))) == []
+    come_back(driven, math.inf)
+    driven.report(finished(attempt(0)))
+    assert driven.fold.ends[0].attempt == 1
+
+
+def test_an_attempt_survives_several_absences():
+    driven = after_outage()
+    come_back(driven, 110.0)
+    driven.owner.liveness.node_gone(ANN)
+    assert driven.owner.liveness.node_back(ANN, 120.0)
+    driven.owner.liveness.node_gone(ANN)
+    assert driven.hand_out(0, to=BOB, now=130.0) == [attempt(0, 3)]
+    assert come_back(driven, 140.0, now=140.0) == [Send(BOB, Cancel((attempt(0, 3),)))]
+
+
+def test_stops_of_a_node_are_no_running_time():
+    held = HeldJobs()
+    times = RunningTimes(held)
+    times.note_stop(50.0, 90.0)
+    held.add(TaskJob(attempt=attempt(0), name="a", workflow="w", queue="task", payload="a"), {}, ME, 100.0)
+    held.start(1, 100.0)
+    times.note_stop(20.0, 125.0)
+    times.note_completed(attempt(1), 5.0)
+    assert dict(times.of([attempt(0), attempt(1), attempt(2)], 130.0)) == {attempt(0): 10.0, attempt(1): math.inf}
+
+
+@pytest.mark.parametrize(
+    ("mount", "is_shared"),
+    [
+        ("lab:/data /data nfs4 rw,relatime 0 0", True),
+        ("none /scratch unheard-of rw 0 0", True),
+        ("cvmfs2 /cvmfs/soft fuse ro,nosuid 0 0", False),
+        ("proc /proc proc rw 0 0", False),
+    ],
+)
+def test_any_writable_disk_that_is_not_known_to_be_local_may_be_shared(mount, is_shared):
+    assert has_network_disk(f"/dev/vda / ext4 rw 0 0\n{mount}\n") is is_shared
+
+
+def test_a_server_of_nfs_shares_its_disks():
+    assert not has_exports("# Version 1.1\n# Path Client(Flags) # IPs\n")
+    assert has_exports("# Version 1.1\n/data\t192.0.2.0/24(rw)\n")
