@@ -18,6 +18,7 @@ LONG_QUESTIONS = (
     "blobs",
     "calls",
     "far_laptop",
+    "far_node",
     "four_hosts",
     "half_broken",
     "hundred_nodes",

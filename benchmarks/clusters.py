@@ -19,6 +19,8 @@ from pathlib import Path
 from benchmarks.measure import ROOT
 from benchmarks.systems import DASK, OURS, RAY, NotAvailable, Peer, python_of, set_up
 from meshflow.testing.lab.hosts import Host, Lab
+from meshflow.testing.lab.line_model import Quality
+from meshflow.testing.lab.lines import Line
 from meshflow.testing.lab.nodes import LabMesh
 from meshflow.testing.lab.spaces import LabFailed
 
@@ -91,10 +93,16 @@ class System:
 
     @contextmanager
     def running(
-        self, slots: Sequence[int], keep: Path | None = None, *, each: int = 1, is_warm: bool = True
+        self,
+        slots: Sequence[int],
+        keep: Path | None = None,
+        *,
+        each: int = 1,
+        is_warm: bool = True,
+        last_line: Quality | None = None,
     ) -> Iterator[Cluster]:
         """In a new lab, whose folder `keep` gets. A host has `each` workers with its `slots`. `is_warm`: after some
-        work with small values.
+        work with small values. `last_line` is between the last host and all others.
 
         Raises:
             NotAvailable: there can be no lab here, or the system does not start.
@@ -107,6 +115,8 @@ class System:
                 lab = opened.enter_context(Lab(Path(folder), shared=[self.checkout]))
                 hosts = {lab.add_host(f"host{number}"): count for number, count in enumerate(slots, 1)}
                 workers = [worker for worker in hosts.items() for _ in range(each)]
+                if last_line is not None:
+                    opened.enter_context(Line(workers[-1][0], last_line))
                 here = lab.add_host("program")
                 for host in lab.hosts.values():
                     host.python = str(python_of(self.peer)) if self.peer else sys.executable

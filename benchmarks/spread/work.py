@@ -8,12 +8,15 @@ import sys
 import time
 from pathlib import Path
 
+import distance
+
 _EXPECTED = {
     "chains": list(range(1, 33)),
     "tree": [sum(range(64))],
     "pairs": list(range(1, 33)),
     "one_for_all": list(range(1, 65)),
     "warm_up": list(range(64)),
+    **distance.EXPECTED,
 }
 
 
@@ -59,6 +62,8 @@ def graph_of(name):
     """Sleeps alone need no NumPy, whose import by many nodes of one machine would take longer than they."""
     if name == "trace":
         return trace
+    if name in distance.EXPECTED:
+        return getattr(distance, name)
     import arrays
 
     return getattr(arrays, name)

@@ -50,7 +50,8 @@ def node_table(reports: Sequence["NodeReport"]) -> None:
 
 def _address(member: "Member", names: Mapping[NodeId, str]) -> str:
     """That of a node behind a gateway would lead nowhere."""
-    return f"via {names.get(member.via[0].node, 'a node that is gone')}" if member.via else member.address
+    way = f"via {names.get(member.via[0].node, 'a node that is gone')}" if member.via else member.address
+    return f"{way} ({member.link})" if member.link else way
 
 
 def pool_table(reports: Sequence["PoolReport"]) -> None:

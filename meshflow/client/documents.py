@@ -286,6 +286,7 @@ def node_document(node: "NodeReport") -> Document:
         address=member.address,
         further_addresses=list(member.addresses[1:]),
         gateway=member.via[0].node if member.via else None,
+        slow_link=member.link._asdict() if member.link else None,
         host=member.host,
         pid=member.pid,
         queues=list(member.queues),

@@ -170,6 +170,7 @@ class NodeLoop:
         self._large = LargeValues(self._storage, node.backlog, loop, value_files)
         self._blobs = Blobs(node, transport, shelf, self._storage, self._large, loop)
         self._supervisor = Supervisor(supervisor_settings, node.membership.me.name, loop, self)
+        self._supervisor.on_download = self._note_download
         self._cache = ResultCache(self._storage, self._supervisor, reads_ahead=lambda: self.uses_mongo())
         self._inspectors = Inspectors(self._send_now)
         self._files = FileService(transport.host, supervisor_settings.umask, self._send_about_folder)
@@ -291,6 +292,9 @@ class NodeLoop:
         self.transport.close()
 
     # --- turns ---
+
+    def _note_download(self, host: str, size_bytes: int, took_s: float) -> None:
+        self.node.membership.note_download(host, size_bytes, took_s, self._now())
 
     def _now(self) -> float:
         return self._loop.time()

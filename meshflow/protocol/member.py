@@ -5,6 +5,7 @@ from enum import IntEnum
 from typing import NamedTuple
 
 from meshflow.ids import NodeId
+from meshflow.protocol.links import SlowLink
 from meshflow.protocol.replicas import ReplicaOffer
 from meshflow.protocol.structs import Struct, replace
 from meshflow.version import OLDEST_BUILD
@@ -187,6 +188,8 @@ class Member(Struct, tag=46):
     """If others cannot connect to it: its gateway, then the gateway of that one, and so on."""
     disk_groups: tuple[str, ...] = ()
     """Members without a common group write to different disks (`system/shared_disks.py`). Empty: unknown."""
+    link: SlowLink | None = None
+    """None: it is near the store, as far as it knows."""
 
     @property
     def addresses(self) -> tuple[str, ...]:

@@ -311,6 +311,10 @@ class Blobs:
         else:
             self._stored.put(run, key, memory_file, then)
 
+    def note_download(self, holder: NodeId, size_bytes: int, took_s: float) -> None:
+        """See `ExchangeHost`."""
+        self._node.membership.note_download(self.host_of(holder), size_bytes, took_s, self._loop.time())
+
     def host_of(self, node: NodeId) -> str:
         """The host at which this node is reached; empty: the node is gone."""
         if self._node.has_caller(node):

@@ -87,6 +87,9 @@ class ExchangeHost(Protocol):
     def host_of(self, node: NodeId) -> str:
         """The host of this node; empty: the node is gone."""
 
+    def note_download(self, holder: NodeId, size_bytes: int, took_s: float) -> None:
+        """A blob has arrived."""
+
     def gateway_to(self, node: NodeId) -> NodeId:
         """A node that may reach this one by another network; empty: there is none, or none is needed."""
 
@@ -111,6 +114,7 @@ class _BlobRequest(Struct, frozen=False):
     """The node that has the blob for certain, if `holder` only has a copy."""
     is_flexible: bool = True
     is_prefetch: bool = False
+    began_at: float = 0.0
     ask_count: int = 0
     break_count: int = 0
     retry_timer: asyncio.TimerHandle | None = None
@@ -248,6 +252,7 @@ class Exchange:
     def _begin(self, request: _BlobRequest) -> None:
         self._last_number += 1
         self._requests[self._last_number] = request
+        request.began_at = self._loop.time()
         self._ask(self._last_number)
 
     def _ask(self, number: int) -> None:
@@ -317,6 +322,8 @@ class Exchange:
             self._ask_referrer(number)
         elif request is not None:
             self._requests.pop(number).end()
+            if found is not None:
+                self._node.note_download(request.holder, len(found), self._loop.time() - request.began_at)
             request.then(found)
             for (asker, _), ask in request.followers.items():
                 self._on_request(asker, ask)

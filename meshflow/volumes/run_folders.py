@@ -164,6 +164,9 @@ def _is_of_host(dependency: Dependency) -> bool:
     return dependency.kind is Kind.VARIABLE or (dependency.kind in ON_DISK and dependency.name.startswith("/"))
 
 
+report_download: Callable[[str, int, float], None] | None = None
+"""Tells the node from which host a file has come, with its bytes and seconds."""
+
 active: RunFolders | None = None
 check_own_disk: Callable[[Sequence[Dependency]], None] | None = None
 """While a step runs on a host that does not see its project: raises if it must move for what it has used."""

@@ -6,6 +6,7 @@ content of inputs and outputs crosses the network, and an input that is in the `
 
 import hashlib
 import os
+import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import nullcontext
 from pathlib import Path
@@ -172,7 +173,10 @@ class ServedStorage(Storage):
     def _download(self, key: str, size: int, sha256: str, target: StrPath, *, is_cached: bool = False) -> bool:
         """Returns whether this content has arrived."""
         download = _Download(target, size, sha256 if is_cached else "")
+        began_at = time.monotonic()
         self._link.call(self._request("send_file", key) | {"size": size, "sha256": sha256}, download.receive)
+        if run_folders.report_download is not None and download.sha256 == sha256:
+            run_folders.report_download(self._link.folder.server, size, time.monotonic() - began_at)
         return download.sha256 == sha256
 
     def fetch_versions(self, wanted: Sequence[tuple[FileRef, StrPath]]) -> list[MeshflowError | None]:

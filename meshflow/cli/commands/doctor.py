@@ -53,6 +53,13 @@ def doctor(
             echo(f"  to fix: {one_line(each.remedy)}")
         for route in report.routes:
             echo(one_line(f"{route.node} is reached at {route.address} by {listed(route.sources)}"))
+        for member in report.distant:
+            if member.via:
+                echo(one_line(f"node {member.name} is reached via {report.names.get(member.via[0].node, 'a gateway')}"))
+            if member.link:
+                echo(
+                    one_line(f"node {member.name} has a slow link ({member.link}), and gets only work that is worth it")
+                )
         for name, reason in report.unchecked:
             echo(one_line(f"? not checked: {name}: {reason}"))
         for extra in missing_extras():

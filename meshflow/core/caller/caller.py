@@ -390,6 +390,8 @@ class Caller:
         if report.state is State.COMPLETED:
             line, work_s = self._waiting.line(calls[0].function), max(0.0, report.ended_at - report.started_at)
             line.note_duration(work_s, len(calls))
+            if self._dispatcher.slow_links.links:
+                self._waiting.sizes.note(line.function.name, report.value.size_bytes)
             held = HeldValue(replace(report.value, inline=b""), line.code, work_s) if report.value.blob else None
             self.ended.append(CallResults(calls, report.value.inline, held=held, node=sender))
             if report.facts is not None:

@@ -21,6 +21,7 @@ from meshflow.core.dispatch.constraints import Constraints
 from meshflow.core.dispatch.dispatch import Dispatcher
 from meshflow.core.dispatch.fits import Fits
 from meshflow.core.dispatch.host_faults import PATIENCE_S, HostFaults
+from meshflow.core.dispatch.job_sizes import JobSizes
 from meshflow.core.dispatch.queue import Waiting
 from meshflow.core.dispatch.run_queue import PLANNED
 from meshflow.ids import NodeId, RunId
@@ -45,6 +46,8 @@ class WaitingCalls:
         self.slots: Mapping[str, int] = {}
         """For each queue, the slots of the nodes that serve it and accept work."""
         self.fits = Fits(run, dispatcher)
+        self.sizes = JobSizes()
+        dispatcher.slow_links.job_bytes = self._batch_bytes
         self._faults = faults
         self._projects = projects
         self._placement_revision: tuple[object, ...] = (0, 0, 0)
@@ -309,6 +312,11 @@ class WaitingCalls:
         return (
             max(0, wanted - self._idle_counts.get(line.function.lane, 0)) if self.may_lease(line.function) else wanted
         )
+
+    def _batch_bytes(self, place: Waiting, input_bytes: int) -> int:
+        line = self._places[place.task]
+        argument_bytes = len(line.waiting[0].data) if line.waiting else 0
+        return self.sizes.expected(line.function.name, input_bytes + argument_bytes)
 
     def take_place(self, number: int) -> CallQueue:
         """Remove a place that has its turn, and return the line to which it belonged."""

@@ -32,6 +32,7 @@ from meshflow.core.dispatch.fair_share import FairShare
 from meshflow.core.dispatch.needs_queue import NeedsQueue, Order
 from meshflow.core.dispatch.queue import JobQueue, Waiting
 from meshflow.core.dispatch.run_queue import Free, Ranks
+from meshflow.core.dispatch.slow_links import SlowLinks
 from meshflow.ids import NO_NODE, NodeId, RunId
 from meshflow.protocol.job_adapter import write_needs
 from meshflow.protocol.member import Member, Status, common_ailment
@@ -159,7 +160,8 @@ class Dispatcher:
     def __init__(self, settings: DispatchSettings, me: NodeId, ranks: int = 1, shares: FairShare | None = None) -> None:
         self.settings = settings
         self.shares = shares or FairShare()
-        self.with_needs = NeedsQueue(me, self.shares, self._plain_order)
+        self.slow_links = SlowLinks(me)
+        self.with_needs = NeedsQueue(me, self.shares, self._plain_order, self.slow_links)
         self._ranks = ranks
         self.guests: dict[NodeId, None] = {}
         """The members with a lifetime, from the one that ends first."""
@@ -250,6 +252,7 @@ class Dispatcher:
     def set_members(self, members: Sequence[Member]) -> None:
         """Update the living members. Peers that are gone lose their credit."""
         self.members = {member.id: member for member in members}
+        self.slow_links.set_members(self.members)
         guests = sorted((total_of(member).get(DURATION, 0), member.id) for member in members if member.is_guest)
         self.guests = {guest: None for _, guest in guests}
         self._has_common_ailment = bool(common_ailment(members))
@@ -444,6 +447,8 @@ class Dispatcher:
         work is spread. Lines of equal precedence take turns too."""
         made = _Round(now, runs or {})
         self._waits_until = math.inf
+        for _, jobs in self.lines() if self.slow_links.links else ():
+            jobs.watch_pace(now)
         for constraints, line in self._lines_with_takers() if self._with_credit else ():
             takers = [peer for peer in self._with_credit if peer in line.nodes]
             if not takers:
@@ -453,8 +458,16 @@ class Dispatcher:
             if len(takers) > 1:
                 homes = line.jobs.homes()
                 takers.sort(key=lambda peer: (peer not in homes, -self._peers[peer].credit))
+            far = [
+                peer
+                for peer in takers
+                if self.slow_links.links and self.slow_links.applies(line.jobs, peer, line.nodes)
+            ]
+            takers = [peer for peer in takers if peer not in far] if far else takers
             for group in self._in_order(takers, homes) if self.guests else (takers,):
                 self._distribute(line.jobs, group, made)
+            for taker in far:
+                self._give_over_slow_link(line, taker, made)
             if not len(line.jobs):
                 self._close(constraints)
         allotments = []
@@ -505,6 +518,14 @@ class Dispatcher:
             if waits:
                 self._waits_until = min(self._waits_until, queue.waits_until)
             takers = [taker for taker in takers if taker in self._with_credit and taker != waits]
+
+    def _give_over_slow_link(self, line: _Line, taker: NodeId, made: _Round) -> None:
+        while len(line.jobs) and taker in self._with_credit:
+            job = self.slow_links.pop(line.jobs, taker, line.nodes, made.now)
+            if job is None:
+                self._waits_until = min(self._waits_until, self.slow_links.waits_until)
+                return
+            self._give(taker, [job], made)
 
     def _free_slots(self, run: Running | None, made: _Round) -> Free:
         """Other runs and owners may use some of them, and tasks that wait lend theirs."""

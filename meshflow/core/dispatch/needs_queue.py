@@ -27,6 +27,7 @@ from meshflow.core.dispatch.constraints import Constraints, match
 from meshflow.core.dispatch.fair_share import FairShare
 from meshflow.core.dispatch.queue import JobQueue, Waiting
 from meshflow.core.dispatch.run_queue import Ranks
+from meshflow.core.dispatch.slow_links import SlowLinks
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.job_adapter import read_needs, write_needs
 from meshflow.protocol.member import Member
@@ -83,7 +84,10 @@ class NeedsQueue:
     """The waiting jobs with needs of the owner `me`. `plain_order` returns the highest order of its plain jobs that
     a node matches, for a job of a dag run; None: none waits."""
 
-    def __init__(self, me: NodeId, shares: FairShare, plain_order: Callable[[NodeId, RunId], Order | None]) -> None:
+    def __init__(
+        self, me: NodeId, shares: FairShare, plain_order: Callable[[NodeId, RunId], Order | None], slow_links: SlowLinks
+    ) -> None:
+        self._slow_links = slow_links
         self._turn = self._offset = int.from_bytes(me.encode(), "big")
         self._plain_order = plain_order
         self._shares = shares
@@ -278,7 +282,12 @@ class NeedsQueue:
             line = min(asked or lines, key=lambda line: (line.jobs.precedence, line.since))
             if self._precedence(line, node) < 0:
                 return None
-            job = line.jobs.pop_of(run, node, now) if asked else line.jobs.pop_for((node,), now)[0]
+            if self._slow_links.links and not asked and self._slow_links.applies(line.jobs, node, line.nodes):
+                job = self._slow_links.pop(line.jobs, node, line.nodes, now)
+            else:
+                job = line.jobs.pop_of(run, node, now) if asked else line.jobs.pop_for((node,), now)[0]
+            if job is None:  # The node books again.
+                return None
             places = self._ranked.get(node, {})
             behind = [each for each, place in places.items() if place > places.get(line, place) and len(each.jobs)]
             for each in (line, *(each for each in behind if each.jobs.next_run == job.run)):  # invariant 5

@@ -25,6 +25,9 @@ _WINDOW = 32
 
 _TURN_S = 0.1
 
+_PACE_JOBS = 256
+"""About so many of the latest jobs show how fast the line moves."""
+
 _NO_USER = Account(("",))
 """Stands for the user of jobs without accounts, such as the calls of a client."""
 
@@ -34,6 +37,14 @@ class Waiting(NamedTuple):
 
     run: RunId
     task: int
+
+
+class NextJob(NamedTuple):
+    """A job with the node that has its large inputs, and their bytes there."""
+
+    job: Waiting
+    holder: NodeId
+    input_bytes: int
 
 
 def waiting(run: RunId, tasks: Sequence[int]) -> list[Waiting]:
@@ -69,6 +80,9 @@ class JobQueue:
         self._count = 0
         self.waits_until = math.inf
         """When the node that `pop_for` has left without a job gets one."""
+        self._moving_since = math.inf
+        self._taken_count = 0
+        """The jobs that have left since then."""
 
     def __len__(self) -> int:
         return self._count
@@ -183,6 +197,8 @@ class JobQueue:
     def _changed(self, line: RunQueue, count_before: int) -> None:
         line.refill()
         self._count += len(line) - count_before
+        if not self._count:
+            self._moving_since = math.inf
         if line.front:
             return
         run, priority = line.run, line.priority
@@ -245,6 +261,7 @@ class JobQueue:
                 break
             self._changed(line, before)
             self._shares.charge(line.run, self._name, len(tasks))
+            self._taken_count += len(tasks)
             jobs += waiting(line.run, tasks)
         return jobs
 
@@ -256,7 +273,33 @@ class JobQueue:
         (task,) = line.take((taker,), now, None)
         self._changed(line, before)
         self._shares.charge(run, self._name, 1)
+        self._taken_count += 1
         return Waiting(run, task)
+
+    def next_for(self, taker: NodeId) -> NextJob:
+        """As `RunQueue.next_for`. The queue must not be empty."""
+        line = self.next_line()
+        task, holder, input_bytes = line.next_for(taker)
+        return NextJob(Waiting(line.run, task), holder, input_bytes)
+
+    def pop(self, job: Waiting) -> None:
+        """A node gets this job."""
+        self.remove(job)
+        self._shares.charge(job.run, self._name, 1)
+        self._taken_count += 1
+
+    def watch_pace(self, now: float) -> None:
+        """Measure how fast the jobs leave, from now on or further."""
+        if self._moving_since == math.inf:
+            self._moving_since = now
+            self._taken_count = 0
+        elif self._taken_count > _PACE_JOBS and now > self._moving_since + _TURN_S:
+            self._moving_since = (self._moving_since + now) / 2
+            self._taken_count //= 2
+
+    def waits_longer_at(self, seconds: float, now: float) -> float:
+        """The time from which the last job is expected to wait longer than this, if no job leaves until then."""
+        return min(self._moving_since, now) + seconds * max(1, self._taken_count) / self._count
 
     def _use_turn(self, line: RunQueue, now: float) -> int:
         """Returns into how many parts the free slots are divided, of which the line gets one. 0: the turn of a branch

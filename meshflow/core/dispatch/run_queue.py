@@ -40,7 +40,7 @@ _WINDOW = 32
 _FRONT = 4096
 
 _BYTES_PER_S = 125e6
-"""The speed of a usual link between hosts."""
+"""The speed between hosts without a slow link (`slow_links.py`)."""
 
 _MAX_PATIENCE_S = 1.0
 
@@ -126,6 +126,13 @@ class RunQueue:
     def first(self) -> int:
         """The task that is next if homes are left aside. `front` must not be empty."""
         return min(entries[0] for entries in self._at.values())[3]
+
+    def next_for(self, taker: NodeId) -> tuple[int, NodeId, int]:
+        """The next task of a node that takes over none: the task, the node with its large inputs, and their bytes."""
+        heads = [self._at[home][0] for home in (taker, NO_NODE) if home in self._at]
+        _, _, _, task, size_bytes = heads[0] if heads else self.front[self.first]
+        is_held = size_bytes > 0 and task not in self._foreign
+        return task, self._homes.get(task, NO_NODE) if is_held else NO_NODE, max(0, size_bytes)
 
     def leading(self, count: int) -> list[int]:
         """Up to this number of tasks that are next for any node; none if homes decide that."""

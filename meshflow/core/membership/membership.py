@@ -32,6 +32,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import TypedDict, Unpack, assert_never
 
 from meshflow.core.membership.beliefs import Beliefs
+from meshflow.core.membership.link_meter import LinkMeter
 from meshflow.core.membership.links import Links
 from meshflow.core.membership.membership_settings import MembershipSettings
 from meshflow.core.membership.probes import PendingProbe, Probes
@@ -40,6 +41,7 @@ from meshflow.errors import UsageError
 from meshflow.ids import NodeId
 from meshflow.moved import former_names
 from meshflow.protocol.effects import Effect, Send, SendTo
+from meshflow.protocol.links import SlowLink
 from meshflow.protocol.member import FolderClaims, Gateway, HostPath, Member, PoolOffer, Status
 from meshflow.protocol.messages import (
     Gossip,
@@ -77,6 +79,9 @@ _SMALL_MESH = 32
 _GATEWAY_PATIENCE = 8.0
 """The least factor for the time limits of probes that pass a gateway. They wait behind the pieces of large values, of
 which a second is on its way in each direction."""
+
+_ROUND_TRIP_MARGIN = 4.0
+"""A probe waits for at least so many round trips of a slow link before it asks helpers."""
 
 _CHECK_ROUNDS = 3
 """The probe intervals that each step in the check of a link may take."""
@@ -116,6 +121,7 @@ class MemberFields(TypedDict, total=False):
     limits: tuple[str, ...]
     folder_claims: FolderClaims | None
     via: tuple[Gateway, ...]
+    link: SlowLink | None
 
 
 @former_names(heard_from="note_contact")
@@ -140,6 +146,7 @@ class Membership:
         """All known members: `{NodeId: Member}`. This includes this node, and members that died or left recently. Must
         not be changed."""
         self.links = Links(_CHECK_ROUNDS * settings.probe_interval_s)
+        self.meter = LinkMeter(self.members)
         self.cached_deadline = self.links.cached_deadline
         self._heard_at = -math.inf
         """The time of the last message which shows that a member reaches this node, and takes it for alive."""
@@ -253,6 +260,11 @@ class Membership:
         """An authenticated message of another kind has come from `sender`, so `sender` is alive."""
         self._beliefs.note_contact(sender, self._own_time(now))
 
+    def note_download(self, host: str, size_bytes: int, took_s: float, now: float) -> None:
+        """A value or a file has arrived from a host."""
+        if host != self.me.host:
+            self.meter.note_download(host, size_bytes, took_s, now)
+
     def disconnected(self, peer: NodeId, now: float) -> list[Effect]:
         """The connection to `peer` broke. Probe it at once, with a short time limit; a neighbour also through
         others."""
@@ -284,6 +296,7 @@ class Membership:
                 effects.append(Send(sender, ProbeAck(seq, self._beliefs.news_for(sender))))
             case ProbeAck(seq=seq, news=news):
                 effects = self._beliefs.apply_news(news, sender, now)
+                self.meter.note_answer(sender, seq, now + self._lost_s)
                 if (probe := self._probes.acked(seq, sender)) is not None:
                     self._note_answerer(probe, sender, now)
                     effects += self._succeed(probe)
@@ -378,12 +391,15 @@ class Membership:
         target = self._beliefs.rotation.next()
         if target is None or self._has_recent_contact(target, now):
             return []
-        factor = multiplier * self._patience()
-        if self.me.via or self.members[target].via:
-            factor = max(factor, _GATEWAY_PATIENCE)
+        factor = max(multiplier * self._patience(), *map(self._link_patience, (self.me, self.members[target])))
         lasts_s, asks_after_s = settings.probe_interval_s * factor, settings.probe_timeout_s * factor
         probe = self._probes.open(target, now, lasts_s, asks_after_s=asks_after_s)
         return [] if probe is None else [self._probe(probe)]
+
+    def _link_patience(self, end: Member) -> float:
+        """The least factor for the time limits of a probe from or to this member."""
+        for_delay = _ROUND_TRIP_MARGIN * end.link.round_trip_s / self._settings.probe_timeout_s if end.link else 0.0
+        return max(for_delay, _GATEWAY_PATIENCE if end.via else 0.0)
 
     def _check_link(self, peer: NodeId, now: float) -> list[Effect]:
         if peer == self.me.id or not self._beliefs.is_living(peer):
@@ -417,12 +433,15 @@ class Membership:
         # This is as good as an answer. In a small mesh, the member has often just probed this node, or answered.
         if now > self._heard_at + _CHECK_ROUNDS * self._settings.probe_interval_s:
             return False  # Only an answer shows that the messages of this node get out.
+        if self.members[target].host != self.me.host and self.meter.needs_probes(target):
+            return False
         is_alive = self.members[target].status is Status.ALIVE and target not in self._beliefs.cut_off
         return is_alive and self._beliefs.has_contact_since(
             target, now - _FRESH_ROUNDS * self._settings.probe_interval_s
         )
 
     def _probe(self, probe: PendingProbe) -> Effect:
+        self.meter.note_probe(probe.target, probe.seq, probe.sent_at + self._lost_s)
         return Send(probe.target, Probe(probe.seq, self._beliefs.news_for(probe.target)))
 
     def _probe_indirectly(self, probe: PendingProbe, helpers: list[NodeId], now: float) -> list[Effect]:

@@ -209,10 +209,11 @@ class Claims:
 
     def _serving_nodes(self, queue: str) -> dict[NodeId, None]:
         if not self._serving:
-            ranks: dict[tuple[bool, Status, int], list[Member]] = {}
+            ranks: dict[tuple[bool, Status, int, bool], list[Member]] = {}
             for member in with_fallback_queues([*self._alive.values()]):
                 if member.may_own:
-                    ranks.setdefault((bool(member.ailment), member.status, -member.build), []).append(member)
+                    is_far = member.link is not None and member.link.is_far
+                    ranks.setdefault((bool(member.ailment), member.status, -member.build, is_far), []).append(member)
             for rank in sorted(ranks):
                 found: dict[str, dict[NodeId, None]] = {}
                 for member in ranks[rank]:

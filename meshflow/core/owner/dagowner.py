@@ -96,9 +96,8 @@ class DagOwner:
         self._ranking = ranking = Ranking(fold, definition, earlier)
         host = fold.spec.project
         project = None if host is None else project_placement(host, fold, dispatcher, earlier)
-        if project is not None:
-            ranking.remembered = project.remembered
-        self.placement = placement = TaskPlacement(record.run, fold, dispatcher, blames or Blames(), project)
+        self.placement = placement = TaskPlacement(record.run, fold, dispatcher, blames or Blames(), project, earlier)
+        ranking.remembered = lambda: [*(project.remembered if project else ()), *placement.sizes.lines]
         queueing = TaskQueueing(record.run, fold, dispatcher, placement, blobs, ranking)
         self.scheduler = scheduler = DagScheduler(fold, log, self.active, queueing)
         self._attempts = attempts = Attempts(scheduler, names, settings.max_losses)

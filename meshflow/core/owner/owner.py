@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 from meshflow.core.dispatch.dispatch import Allotment, Dispatcher, DispatchSettings
 from meshflow.core.dispatch.fair_share import FairShare
 from meshflow.core.dispatch.host_faults import Blames
+from meshflow.core.dispatch.queue import Waiting
 from meshflow.core.owner.admission import FIRST_EPOCH, Admission, admit
 from meshflow.core.owner.agenda import Agenda
 from meshflow.core.owner.claims import RECENT_RUNS, Claims, ClaimSettings, Load
@@ -105,6 +106,7 @@ class Owner:
         self.names: dict[NodeId, str] = {}
         """The names of nodes, including some former ones."""
         self.dispatcher = Dispatcher(dispatch_settings, me, shares=FairShare(self._slots_in_use))
+        self.dispatcher.slow_links.job_bytes = self._job_bytes
         self._asks = asks
         self._settings = owner_settings
         self._scan_s = claim_settings.scan_s
@@ -197,6 +199,10 @@ class Owner:
         self._claims.set_members(members)
         add_member_names(self.names, members)
         self.dispatcher.set_members(members)
+
+    def _job_bytes(self, job: Waiting, input_bytes: int) -> int:
+        dag = self._dags.get(job.run)
+        return 0 if dag is None else dag.placement.job_bytes(job.task, input_bytes)
 
     def node_gone(self, node: NodeId, now: float, guest: Member | None = None) -> list[Effect]:
         """A member is dead or has left. Its attempts here are lost, and this node looks for its runs at once. `guest`

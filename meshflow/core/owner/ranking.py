@@ -68,7 +68,7 @@ class Ranking:
     def __init__(self, fold: DagRun, definition: DagDefinition, earlier: bytes) -> None:
         self.ranks: Ranks | None = None
         """None: all tasks are equal so far."""
-        self.remembered: Sequence[str] = ()
+        self.remembered: Callable[[], Sequence[str]] = tuple
         """Further lines that the next run gets with the durations."""
         self._fold = fold
         self._earlier = earlier
@@ -147,7 +147,7 @@ class Ranking:
 
     def save_requests(self, workflow: str, wall_at: float) -> Sequence[Request]:
         """The requests that keep the durations for the next run."""
-        sections = [line.encode(errors="replace") for line in self.remembered]
+        sections = [line.encode(errors="replace") for line in self.remembered()]
         if self._durations is not None and (self._earlier or self._durations.longest_s >= _WORTH_S):
             sections.append(self._durations.to_bytes())
         return save_requests(_key(workflow, self._fold.spec), b"\n".join(sections), wall_at) if sections else ()

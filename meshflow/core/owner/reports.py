@@ -165,7 +165,7 @@ class ReportHandler:
         self._chain_length.note_duration(end.ended_at - end.started_at, end.value.size_bytes if end.value.holder else 0)
         caught = next((note.error for note in end.facts.notes if note.error), None) if end.facts else None
         if caught is None:
-            self._placement.completed((end.task,), sender, now)
+            self._placement.completed((end.task,), sender, now, end.value.size_bytes + sum(report.files.values()))
         elif self._placement.failed(end.task, sender, outcome := Outcome(Cause.RAISED, caught.line, error=caught), now):
             self._blobs.discard(end.task, end.value)  # It has only the errors of durable calls.
             excused = replace(end, state=State.FAILED, value=Value(), retry=True, is_excused=True)

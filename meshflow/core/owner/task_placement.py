@@ -6,6 +6,7 @@ from meshflow.core.dispatch.constraints import Constraints, requirements
 from meshflow.core.dispatch.dispatch import Dispatcher
 from meshflow.core.dispatch.fits import Fits
 from meshflow.core.dispatch.host_faults import Blames, Failure, History, HostFaults
+from meshflow.core.dispatch.job_sizes import JobSizes
 from meshflow.core.owner.folder_placement import FolderPlacement
 from meshflow.core.owner.probes import Probes
 from meshflow.core.owner.project_placement import ProjectPlacement
@@ -22,8 +23,15 @@ class TaskPlacement:
     """Where the tasks of the dag run `run` may go."""
 
     def __init__(
-        self, run: RunId, fold: DagRun, dispatcher: Dispatcher, blames: Blames, project: ProjectPlacement | None = None
+        self,
+        run: RunId,
+        fold: DagRun,
+        dispatcher: Dispatcher,
+        blames: Blames,
+        project: ProjectPlacement | None = None,
+        earlier: bytes = b"",
     ) -> None:
+        self.sizes = JobSizes(earlier)
         self.project = project
         self.fits = Fits(run, dispatcher)
         self.faults = HostFaults(dispatcher, "task", self._nodes_running, blames)
@@ -88,6 +96,10 @@ class TaskPlacement:
             return []
         return self._dispatcher.healthy_nodes(self._without_avoidance(task))
 
+    def job_bytes(self, task: int, input_bytes: int) -> int:
+        """As `JobBytes`."""
+        return self.sizes.expected(self._kind(task), input_bytes, has_files=self._fold.tasks.shapes[task].has_files)
+
     def hand_back(self, task: int, node: NodeId, summary: str) -> bool:
         """A node could not load the code of a task. Returns whether another node is left to try."""
         spec = self._fold.tasks.shapes[task]
@@ -137,8 +149,10 @@ class TaskPlacement:
             history = self._histories[task] = (*history, Failure(node, self._dispatcher.host(node)))
         return bool(self.faults.alternatives(self._kind(task), history, self.candidates(task)))
 
-    def completed(self, tasks: Sequence[int], node: NodeId, now: float) -> None:
-        """A node has completed these tasks, which are of one kind."""
+    def completed(self, tasks: Sequence[int], node: NodeId, now: float, size_bytes: int = 0) -> None:
+        """A node has completed these tasks, which are of one kind. Each had a result and files of this size."""
+        if self._dispatcher.slow_links.links and self._fold.tasks.shapes[tasks[0]].splits is None:
+            self.sizes.note(self._kind(tasks[0]), size_bytes)
         history = [failure for task in tasks for failure in self.forget(task)] if self._histories else []
         if self._dispatcher.has_hosts:
             self.faults.completed(self._kind(tasks[0]), node, history, now)

@@ -97,6 +97,8 @@ class TaskQueueing:
     def _plan(self, tasks: Sequence[int], position: _Position) -> Sequence[int]:
         """Give tasks whose results will meet the same home, and queue them. Returns the other tasks."""
         nodes = self._dispatcher.match(position.constraints._replace(needs=NO_NEEDS)).nodes
+        if slow := self._dispatcher.slow_links.links:
+            nodes = {node: None for node in nodes if node not in slow} or nodes
         if not 1 < len(nodes) < len(tasks) or (paths := self._ranking.paths) is None:
             return tasks
         planned: dict[int, None] = {}

@@ -80,6 +80,10 @@ class Report(Struct):
     """What was not checked whole, and why."""
     findings: list[Finding]
     routes: list[Route]
+    distant: list[Member]
+    """The nodes with a slow link or a gateway."""
+    names: dict[str, str]
+    """Those of all members, by id."""
 
 
 class Checkup:
@@ -135,7 +139,9 @@ class Checkup:
         checked = [site.name for site in sites if site.contacts is not None]
         found = [*self._found, *findings.judge(sites, self._folders, uses), *self._store_findings()]
         found += self._hindrances(sites)
-        return Report(mesh is not None, checked, self._unchecked, found, findings.routes(sites))
+        distant = [each for each in self._members.values() if (each.link or each.via) and each.status is Status.ALIVE]
+        names = {node: each.name for node, each in self._members.items()}
+        return Report(mesh is not None, checked, self._unchecked, found, findings.routes(sites), distant, names)
 
     # --- the mesh ---
 

@@ -154,8 +154,25 @@ class ImportReport(Struct):
     (`system/file_stamps.py`)."""
 
 
+class Downloaded(Struct):
+    """The running job has fetched a large file from the server on this host."""
+
+    host: str
+    size_bytes: int
+    took_s: float
+
+
 Frame = (
-    RunTask | Reply | StopRequest | TaskEnded | SignalRequest | StoreCall | TasksCompleted | NotStarted | ImportReport
+    RunTask
+    | Reply
+    | StopRequest
+    | TaskEnded
+    | SignalRequest
+    | StoreCall
+    | TasksCompleted
+    | NotStarted
+    | ImportReport
+    | Downloaded
 )
 
 _KINDS: tuple[type, ...] = get_args(Frame)

@@ -31,6 +31,7 @@ from meshflow.pickling import manager_proxies, run_data
 from meshflow.pickling.buffers import files
 from meshflow.processes.ipc.frames import (
     READ_BYTES,
+    Downloaded,
     Frame,
     FrameReader,
     ImportReport,
@@ -52,6 +53,7 @@ from meshflow.protocol.attempts import CONFIRM
 from meshflow.protocol.client_messages import StoreAnswers
 from meshflow.protocol.jobs import DagJob, SingleJob
 from meshflow.protocol.limits import BEGIN
+from meshflow.protocol.links import LEAST_MEASURED_BYTES
 from meshflow.protocol.node_actions import FETCH_DATA, FIND_FILES, LEND_SLOT, RECLAIM_SLOT
 from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.permits import USE_PERMIT
@@ -68,6 +70,7 @@ from meshflow.system.memory_file import MemoryFile
 from meshflow.system.move import Writer
 from meshflow.system.shared_progress import Progress
 from meshflow.values import handover
+from meshflow.volumes import run_folders
 from meshflow.volumes.fence import fence
 
 _MAX_FRAME_BYTES = 2**32 - 1
@@ -126,6 +129,7 @@ class NodeLink:
         manager_proxies.runs_tasks = True
         run_data.fetch_for_task = self._fetch_data
         fence.confirm = self._confirm
+        run_folders.report_download = self._report_download
         while True:
             if files and not select.select([self._jobs], [], [], _IDLE_S)[0]:
                 files.clear()
@@ -167,6 +171,11 @@ class NodeLink:
         """Tell the node of the imports of the running job."""
         with self._lock:
             self._send(imported)
+
+    def _report_download(self, host: str, size_bytes: int, took_s: float) -> None:
+        if size_bytes >= LEAST_MEASURED_BYTES and os.getpid() == self._pid:
+            with self._lock:
+                self._send(Downloaded(host, size_bytes, took_s))
 
     def end(self, ended: TaskEnded, value: MemoryFile | None = None, writer: Writer | None = None) -> bool:
         """Report the end of the task, which can send no requests afterwards. `value` is its result if that is large.

@@ -26,6 +26,7 @@ from typing import Protocol
 from meshflow.errors import PeerError, UsageError
 from meshflow.processes.ipc import pack_results
 from meshflow.processes.ipc.frames import (
+    Downloaded,
     Frame,
     ImportReport,
     NotStarted,
@@ -144,6 +145,8 @@ class Supervisor:
         """The jobs that were started and have not finished."""
         self.store_calls: dict[tuple[Attempt, int], None] = {}
         """The requests of tasks that wait for the store."""
+        self.on_download: Callable[[str, int, float], None] = lambda *_: None
+        """Gets the fields of each `Downloaded`."""
 
     @property
     def pool(self) -> Pool:
@@ -554,6 +557,8 @@ class Supervisor:
             case ImportReport(modules, is_tainted, stamps) if head is not None:
                 process.stamps.update(stamps)
                 self._pool.learn(head.profile, modules, is_tainted)
+            case Downloaded(host, size_bytes, took_s):
+                self.on_download(host, size_bytes, took_s)
             case SignalRequest(number, call, action, encoded, data):
                 arguments = wire.decode_value(encoded)
                 if not isinstance(arguments, dict):

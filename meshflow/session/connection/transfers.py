@@ -118,6 +118,9 @@ class Transfers:
         """A client saves nothing for others."""
         then(False)
 
+    def note_download(self, holder: NodeId, size_bytes: int, took_s: float) -> None:
+        """See `ExchangeHost`. Only members say how fast their links are."""
+
     def host_of(self, node: NodeId) -> str:
         """The host of this node; empty: it is gone."""
         return self._host_of(node)
