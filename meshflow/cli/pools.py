@@ -237,8 +237,9 @@ def _template(
 
 def _submitting_host(config: "Config", local_words: Sequence[str]) -> tuple[str, str]:
     """The host with a node that can submit, and its key file. On another login node, that is the mesh's old host."""
-    from meshflow.machines.local_node import ensure_local_node, is_loopback
+    from meshflow.machines.local_node import ensure_local_node
     from meshflow.machines.node_process import kills_at_logout
+    from meshflow.network.address import is_loopback
     from meshflow.network.folder import find_key, runtime_folder, state_path
     from meshflow.network.remote_host import up_addresses
     from meshflow.session.connection.connect import open_mesh

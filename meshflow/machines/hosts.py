@@ -24,7 +24,6 @@ from meshflow.machines.kept_node import changed, option_value, start_node
 from meshflow.machines.local_node import (
     LocalNode,
     ensure_local_node,
-    is_loopback,
     local_folder,
     local_name,
     local_words,
@@ -36,7 +35,7 @@ from meshflow.machines.node_status import status_at, status_on
 from meshflow.machines.ssh import find_environment
 from meshflow.machines.visits import Visit, keys_in, on_all, on_each, other_hosts, spread_roster
 from meshflow.network import remote_host
-from meshflow.network.address import Address, parse_address
+from meshflow.network.address import Address, is_loopback, parse_address
 from meshflow.network.folder import runtime_folder, state_path
 from meshflow.network.problems import WrongKey
 from meshflow.network.ssh import SshError, SshSession, check_host, printable_lines

@@ -13,7 +13,7 @@ from meshflow.config.config import Config, store_url
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.machines import environment, node_process, roster
 from meshflow.machines.kept_node import changed, option_value, start_node
-from meshflow.network.address import Address, NoAddress, advertised_address, parse_address, resolve
+from meshflow.network.address import Address, NoAddress, advertised_address, is_loopback, parse_address, resolve
 from meshflow.network.folder import find_key, runtime_folder, share_key, shared_key_path, state_folder, state_path
 from meshflow.network.remote_host import up_nodes
 from meshflow.protocol.member import Member
@@ -53,11 +53,6 @@ def other_local_hosts(mesh: str) -> list[str]:
     """The other hosts with this state folder on which `up` was typed, such as the login nodes of a cluster."""
     own = Path(local_folder(mesh))
     return sorted(path.name.removeprefix("@") for path in own.parent.glob("@*") if path != own)
-
-
-def is_loopback(address: str) -> bool:
-    """Whether only one host can reach this address."""
-    return resolve(parse_address(address, 0)).is_loopback
 
 
 def local_words(config: Config, typed: Sequence[str] = (), toward: str = "") -> list[str]:

@@ -5,7 +5,7 @@ from contextlib import closing, suppress
 from meshflow.config.config import Config
 from meshflow.errors import MeshflowError
 from meshflow.ids import NodeId
-from meshflow.machines.local_node import is_loopback
+from meshflow.network.address import is_loopback
 from meshflow.protocol.client_messages import AskStatus, NodeStatus
 from meshflow.protocol.member import Member
 from meshflow.session.connection.connect import open_mesh

@@ -240,3 +240,8 @@ def _ipv6_hosts(interfaces: str) -> Iterator[str]:
     for digits, _, _, scope, *_ in map(str.split, interfaces.splitlines()):
         if scope == "00":
             yield str(ipaddress.IPv6Address(int(digits, 16)))
+
+
+def is_loopback(address: str) -> bool:
+    """Whether only one host can reach this address. A name is looked up."""
+    return resolve(parse_address(address, 0)).is_loopback

@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING
 
 from meshflow.config.cron import CronCalendar
 from meshflow.core.lifetime import IDLE_S
+from meshflow.core.membership.gateway_choice import Contact
 from meshflow.core.membership.membership_settings import PRESETS
 from meshflow.core.node import Node
 from meshflow.core.node_settings import NodeSettings
@@ -34,7 +35,7 @@ from meshflow.event_log import log_problem
 from meshflow.ids import new_node_id
 from meshflow.interpreter.installed_packages import installed
 from meshflow.interpreter.python_version import PYTHON
-from meshflow.network.address import Address, addresses_to_try, parse_address, resolve
+from meshflow.network.address import Address, addresses_to_try, is_loopback, parse_address, resolve
 from meshflow.network.folder import RuntimeFolder, runtime_folder, state_folder, state_path
 from meshflow.network.key_ring import KeyRing
 from meshflow.network.limits import TransportSettings
@@ -51,7 +52,7 @@ from meshflow.node.share import Share, ShareOptions
 from meshflow.node.side_processes import SideProcesses
 from meshflow.node.store_contact import contact_store
 from meshflow.node.store_locator import GivenStore, StoreLocator, StoreOptions
-from meshflow.node.uplink import Contact, Uplink, first_to_answer, is_known_gateway, is_loopback, log_gateway
+from meshflow.node.uplink import Uplink, first_to_answer, is_known_gateway, log_gateway
 from meshflow.processes.supervisor.launcher import raise_descriptor_limit
 from meshflow.processes.supervisor.pool import SupervisorSettings
 from meshflow.protocol import wire

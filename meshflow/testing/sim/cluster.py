@@ -92,9 +92,14 @@ class Cluster:
     # --- building and breaking ---
 
     def add_node(
-        self, queues: Sequence[str] = QUEUES, slots: int = 2, capacity: Capacity | None = None, lifetime_s: int = 0
+        self,
+        queues: Sequence[str] = QUEUES,
+        slots: int = 2,
+        capacity: Capacity | None = None,
+        lifetime_s: int = 0,
+        seeds: Sequence[str] = (),
     ) -> NodeId:
-        """Start a node that joins through some living nodes. The first one is alone."""
+        """Start a node that joins at `seeds`, or through some living nodes. The first one is alone."""
         id_, capacity = new_node_id(self.rng), capacity or self.capacity
         if lifetime_s:
             capacity = replace(capacity, ends_at=self.now + lifetime_s - cut_lead_s(lifetime_s))
@@ -114,7 +119,8 @@ class Cluster:
         settings = replace(self._settings, worker=replace(self._settings.worker, slots=slots, capacity=capacity))
         rng = random.Random(self.rng.random())
         core = Node(me, settings, wire.StoredDefinitions(), rng, self.now, calendar=self._calendar)
-        self.start(core, [self.nodes[node].address for node in self.alive()[-3:]])
+        reachable = [node for node in self.alive() if node not in self.world.unreachable]
+        self.start(core, seeds or [self.nodes[node].address for node in reachable[-3:]])
         return id_
 
     def start(self, core: Node, seeds: Sequence[str]) -> None:

@@ -58,6 +58,7 @@ FAULT_PROFILES = {
     "partitions": FaultProfile(30.0, kill_rate=0.0, kill_all_rate=0.0, cut_rate=0.4, heal_share=0.2, drain_rate=0.0),
     "kills": FaultProfile(20.0, kill_rate=1.0, kill_all_rate=0.1, cut_rate=0.0, pause_rate=0.0),
     "pauses": FaultProfile(20.0, kill_rate=0.0, kill_all_rate=0.0, cut_rate=0.0, pause_rate=1.0, stragglers=0.02),
+    "distance": FaultProfile(25.0, kill_rate=0.15, kill_all_rate=0.0, cut_rate=0.2, pause_rate=0.1, drain_rate=0.05),
 }
 """The profiles by their names on the command line."""
 

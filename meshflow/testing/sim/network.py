@@ -11,6 +11,14 @@ from dataclasses import dataclass, field
 from meshflow.ids import NodeId
 
 
+@dataclass(frozen=True, slots=True)
+class Line:
+    """The link of a far node."""
+
+    round_trip_s: float
+    bytes_per_s: float
+
+
 @dataclass(slots=True)
 class Network:
     """Decides whether and when each message arrives. Shares are between 0 and 1; delays are seconds, evenly distributed
@@ -30,6 +38,8 @@ class Network:
     """`{(from, to): None}`: messages in this direction are lost."""
     lag_s: dict[NodeId, float] = field(default_factory=dict)
     """Slow nodes, with the maximum additional delay of each message from or to them, in seconds."""
+    lines: dict[NodeId, Line] = field(default_factory=dict)
+    """Those of the far nodes. They are no faults, and never heal."""
     sent_count: int = 0
     lost_count: int = 0
 
@@ -56,6 +66,8 @@ class Network:
         for node in (sender, to):
             if node in self.lag_s:
                 delay_s += self.rng.uniform(0.0, self.lag_s[node])
+            if node in self.lines:
+                delay_s += self.lines[node].round_trip_s / 2
         return delay_s
 
     def cut(self, senders: Sequence[NodeId], receivers: Sequence[NodeId]) -> None:

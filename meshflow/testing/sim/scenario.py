@@ -15,6 +15,7 @@ from meshflow.testing.sim.broken_host import BLOCKING_FAULTS, BREAKS_WITHIN_S, F
 from meshflow.testing.sim.call_scripts import calling_workflow
 from meshflow.testing.sim.checks import are_views_equal, check_all, check_quiet, check_shelves, check_views
 from meshflow.testing.sim.cluster import HELD_VALUE_S, Cluster
+from meshflow.testing.sim.distance import DISTANCE, Gateways
 from meshflow.testing.sim.faults import FAULT_PROFILES, Faults
 from meshflow.testing.sim.sender import Sender
 from meshflow.testing.sim.sequences import SEQUENCE, FaultSequence, beginnings_s, random_steps
@@ -82,6 +83,7 @@ class Simulation:
         self._rng = random.Random(scenario.seed)
         self._calls_rng = random.Random(f"calls {scenario.seed}")
         self._calling_runs: list[RunId] = []
+        self._gateways: Gateways | None = None
         self.faults = Faults(self.cluster, FAULT_PROFILES.get(scenario.trouble, FAULT_PROFILES["none"]), self._rng)
 
     def run(self) -> None:
@@ -114,6 +116,9 @@ class Simulation:
             FaultSequence(self.cluster, self.faults.note, is_embedded=is_embedded).run(steps, scenario.runs)
             self.faults.heal()
             return
+        if scenario.trouble == DISTANCE:
+            self._gateways = Gateways(self.cluster, self._rng)
+            self._gateways.add_far_nodes(self.faults.profile.seconds)
         within_s = self.faults.profile.seconds
         kinds = {"has_streams": scenario.streams, "has_needs": scenario.needs}
         submit_random(self.cluster, self._rng, scenario.runs, scenario.tasks, within_s, **kinds)
@@ -149,6 +154,8 @@ class Simulation:
 
     def _settle(self) -> None:
         cluster = self.cluster
+        if self._gateways is not None:
+            self._gateways.heal()
         healed_at = cluster.now
         cluster.run_until_final(FINAL_S)
         open_runs = {run for run in cluster.accepted if not cluster.record(run).state.is_final}

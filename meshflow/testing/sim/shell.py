@@ -57,7 +57,7 @@ class Shell:
         self._forgotten: dict[NodeId, None] = {}
         """With `World.tcp`: the dead peers to which the transport has no route, until they send or join again."""
         self._commits = Commits(world, store_faults, core.id, self.life, self._on_answers)
-        self._shelf = Shelf(world, self.life, self._commits)
+        self._shelf = Shelf(world, self.life, self._commits, core)
         world.shelves[core.id] = self._shelf.blobs
         self._tasks = Tasks(world, self.life, core, self._commits, self._shelf, self._flush)
         world.listen(core.id, self.address, self)

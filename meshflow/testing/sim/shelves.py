@@ -6,7 +6,8 @@ The world records the content of each blob for the checks. A task gets only blob
 
 from collections.abc import Callable, Mapping, Sequence
 
-from meshflow.ids import RunId, workflow_of
+from meshflow.core.node import Node
+from meshflow.ids import NodeId, RunId, workflow_of
 from meshflow.protocol.keys import part_of, whole_of
 from meshflow.protocol.records import Value
 from meshflow.protocol.requests import GetBlob, PutBlob
@@ -20,7 +21,8 @@ LARGE_BYTES = 8_000_000
 class Shelf:
     """The blobs of one node."""
 
-    def __init__(self, world: World, life: Lifecycle, commits: Commits) -> None:
+    def __init__(self, world: World, life: Lifecycle, commits: Commits, core: Node) -> None:
+        self._core = core
         self.blobs: dict[str, bytes] = {}
         self._arrivals: dict[str, float] = {}
         """The time at which each copy that is on its way will be here."""
@@ -56,10 +58,21 @@ class Shelf:
         """The seconds until these values are here."""
         now = self._world.clock.now
         arrivals = self._arrivals = {key: at for key, at in self._arrivals.items() if at > now}
-        for key in [value.blob for value in values if value.blob not in arrivals]:
-            arrivals[key] = max(arrivals.values(), default=now) + self._world.copy_s
+        for value in [value for value in values if value.blob not in arrivals]:
+            arrivals[value.blob] = max(arrivals.values(), default=now) + self._copy_s(value.holder)
             self._world.copy_count += 1
         return max((arrivals[value.blob] - now for value in values), default=0.0)
+
+    def _copy_s(self, holder: NodeId) -> float:
+        """The time for one value. The node learns it when the value has arrived."""
+        lines = [line for node in (self._core.id, holder) if (line := self._world.network.lines.get(node))]
+        source = self._core.membership.members.get(holder)
+        if not lines or source is None:
+            return self._world.copy_s
+        clock = self._world.clock
+        took_s = max(line.round_trip_s + LARGE_BYTES / line.bytes_per_s for line in lines)
+        clock.after(took_s, lambda: self._core.membership.note_download(source.host, LARGE_BYTES, took_s, clock.now))
+        return took_s
 
     def save(self, keys: Sequence[str], then: Callable[[], None]) -> None:
         """Copy the blobs that are here to the store."""

@@ -73,6 +73,10 @@ class World:
         self.network = Network(random.Random(self.rng.random()))
         self.tcp: Tcp | None = None
         """None: messages into a cut link are lost, and a healed link works at once."""
+        self.forward: Callable[[NodeId, NodeId, Message], None] = self.transmit
+        """Takes a message from its sender to its receiver."""
+        self.unreachable: dict[NodeId, None] = {}
+        """The nodes to which nobody has a connection of their own."""
         self.store = store
         self.events: list[tuple[float, NodeId, Event]] = []
         """(time, node, event)."""
@@ -119,11 +123,12 @@ class World:
         """Send a message."""
         self.sent[type(message).__name__] += 1
         if self.tcp is None:
-            self._transmit(sender, to, message)
+            self.forward(sender, to, message)
         else:
-            self.tcp.send((sender, to), lambda: self._transmit(sender, to, message), self.clock.now)
+            self.tcp.send((sender, to), lambda: self.forward(sender, to, message), self.clock.now)
 
-    def _transmit(self, sender: NodeId, to: NodeId, message: Message) -> None:
+    def transmit(self, sender: NodeId, to: NodeId, message: Message) -> None:
+        """Pass a message over one direct connection."""
         kind = type(message).__name__
         listener = self._listeners.get(to)
         if listener is None:
@@ -140,7 +145,7 @@ class World:
         """Inform `node` once that `peer` has no process any more. The host of `peer` reports this, if it can be
         reached."""
         listener = self._listeners.get(node)
-        if listener is None or (node, peer) in self._broken or peer in self.dead_hosts:
+        if listener is None or (node, peer) in self._broken or peer in self.dead_hosts or peer in self.unreachable:
             return
         for at in self.network.arrivals(peer, node, self.clock.now):
             self._broken[(node, peer)] = None
