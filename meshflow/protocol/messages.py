@@ -322,6 +322,10 @@ class ReportsAck(Struct, tag=11):
     """From a client: its calls that have not ended, for the status of the node. None: this is not said here."""
 
 
+COMPLETED_S = 1e9
+"""The running time of an attempt that is ahead of every running one."""
+
+
 class Holding(Struct, tag=12):
     """Node to owner: all attempts of your runs on this node (waiting, running, or ended and not acknowledged). Sent
     every second while there are any, and as the answer to Owned."""
@@ -334,7 +338,7 @@ class Holding(Struct, tag=12):
     stuck: tuple[tuple[Attempt, str], ...] = ()
     """Those that would end sooner on another host, each with the cause."""
     running_times: tuple[tuple[Attempt, float], ...] = ()
-    """The seconds for which the long ones have run, without stops of the node; infinity: it has completed."""
+    """The seconds for which the long ones have run, without stops of the node; or `COMPLETED_S`."""
 
 
 class Cancel(Struct, tag=13):

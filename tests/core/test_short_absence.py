@@ -1,7 +1,5 @@
 """When a node returns, the attempt that is further ahead goes on."""
 
-import math
-
 import pytest
 
 from meshflow.core.worker.held_jobs import HeldJobs
@@ -9,7 +7,7 @@ from meshflow.core.worker.running_times import RunningTimes
 from meshflow.protocol.effects import Emit, Send
 from meshflow.protocol.events import ResultDiscarded
 from meshflow.protocol.jobs import TaskJob
-from meshflow.protocol.messages import Cancel
+from meshflow.protocol.messages import COMPLETED_S, Cancel
 from meshflow.protocol.outcome_adapter import read_outcome
 from meshflow.protocol.outcomes import Topic
 from meshflow.protocol.records import RunEnded, State
@@ -41,7 +39,7 @@ def come_back(driven, ran_s, now=110.0):
     return [each for each in driven.write(now).released if isinstance(each.message, Cancel)]
 
 
-@pytest.mark.parametrize("ran_s", [11.0, math.inf])
+@pytest.mark.parametrize("ran_s", [11.0, COMPLETED_S])
 def test_the_first_attempt_replaces_the_second_if_it_is_ahead(ran_s):
     driven = after_outage()
     assert come_back(driven, ran_s) == [Send(BOB, Cancel((attempt(0, 2),)))]
@@ -74,7 +72,7 @@ def test_a_result_from_the_absence_is_not_discarded_before_the_decision():
     assert driven.report(finished(attempt(0))) == []
     driven.owner.liveness.node_back(ANN, 110.0)
     assert driven.report(finished(attempt(0))) == []
-    come_back(driven, math.inf)
+    come_back(driven, COMPLETED_S)
     driven.report(finished(attempt(0)))
     assert driven.fold.ends[0].attempt == 1
 
@@ -97,7 +95,7 @@ def test_stops_of_a_node_are_no_running_time():
     held.start(1, 100.0)
     times.note_stop(20.0, 125.0)
     times.note_completed(attempt(1), 5.0)
-    assert dict(times.of([attempt(0), attempt(1), attempt(2)], 130.0)) == {attempt(0): 10.0, attempt(1): math.inf}
+    assert dict(times.of([attempt(0), attempt(1), attempt(2)], 130.0)) == {attempt(0): 10.0, attempt(1): COMPLETED_S}
 
 
 @pytest.mark.parametrize(

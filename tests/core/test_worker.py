@@ -14,7 +14,17 @@ from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.effects import AnswerTask, Kill, NotifyStopping, Recall, Resize, Send, Start
 from meshflow.protocol.jobs import LeaseJob
 from meshflow.protocol.keys import call_key, parse_start_key, start_key
-from meshflow.protocol.messages import Demand, Holding, Output, Reports, Returned, Signal, SignalAnswer, Work
+from meshflow.protocol.messages import (
+    COMPLETED_S,
+    Demand,
+    Holding,
+    Output,
+    Reports,
+    Returned,
+    Signal,
+    SignalAnswer,
+    Work,
+)
 from meshflow.protocol.records import RunRecord, State, Value
 from meshflow.protocol.requests import LoadRun, WriteOutput
 from meshflow.protocol.structs import replace
@@ -377,7 +387,7 @@ def test_held_attempts_are_listed_to_owners_every_second() -> None:
     working.worker.flush(0.01)
     assert sent(working.worker.flush(0.9), Holding) == []
     reported = [
-        Send(ANN, Holding((attempt(0), attempt(1)), 0, 0, running_times=((attempt(0), math.inf),))),
+        Send(ANN, Holding((attempt(0), attempt(1)), 0, 0, running_times=((attempt(0), COMPLETED_S),))),
         Send(BOB, Holding((attempt(0, run=OTHER_RUN),), 0, 0)),
     ]
     assert working.worker.flush(1.0)[-2:] == reported

@@ -10,7 +10,6 @@ Invariants:
 import math
 from collections import deque
 from collections.abc import Mapping
-from statistics import median_low
 from typing import NamedTuple
 
 from meshflow.core.worker.recent import Recent
@@ -53,8 +52,9 @@ class _RoundTrips:
 
     @property
     def least_s(self) -> float:
-        """Infinity: too few were measured."""
-        return min(self._previous_s, self._least_s if self._count >= _PROBE_COUNT else math.inf)
+        """Infinity: too few were measured. A single short one is proof enough."""
+        counts = self._count >= _PROBE_COUNT or self._least_s < FAR_S
+        return min(self._previous_s, self._least_s if counts else math.inf)
 
     def add(self, seconds: float, now: float) -> None:
         if self._count >= _PROBE_COUNT and now >= self._began_at + _DELAY_WINDOW_S:
@@ -91,8 +91,11 @@ class LinkMeter:
             self._sent.drop((sender, seq))
 
     def needs_probes(self, peer: NodeId) -> bool:
-        """Whether the round trip to this peer is not known yet."""
-        return peer not in self._round_trips or self._round_trips[peer].least_s == math.inf
+        """Whether a peer seems far, and more probes must confirm this."""
+        return peer in self._round_trips and not self._is_measured(peer)
+
+    def _is_measured(self, peer: NodeId) -> bool:
+        return peer in self._round_trips and self._round_trips[peer].least_s < math.inf
 
     def note_download(self, host: str, size_bytes: int, took_s: float, now: float) -> None:
         """Data has arrived from another host. Downloads that overlap have shared the link."""
@@ -128,10 +131,11 @@ class LinkMeter:
         store_hosts = {each.host: None for each in others if each.has_store}
         if [*store_hosts] == [me.host]:
             return 0.0
-        measured = [each for each in others if each.host != me.host and not self.needs_probes(each.id)]
+        measured = [each for each in others if each.host != me.host and self._is_measured(each.id)]
         if me.host not in store_hosts and (holders := [each for each in measured if each.has_store]):
             return min(self._round_trips[each.id].least_s for each in holders)
-        return median_low(self._round_trips[each.id].least_s for each in measured) if measured else None
+        round_trips_s = sorted(self._round_trips[each.id].least_s for each in measured)
+        return round_trips_s[(len(round_trips_s) - 1) // 2] if measured else None
 
 
 def _is_similar(old: float, new: float) -> bool:

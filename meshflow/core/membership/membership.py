@@ -361,7 +361,7 @@ class Membership:
             effects += self._open_round(now)
         if now >= self._sync_at:
             self._sync_at = now + self._settings.sync_interval_s
-            effects += [Send(peer, self._sync_request()) for peer in self._beliefs.rotation.sample(1)]
+            effects += [Send(peer, self._sync_request()) for peer in self._sync_partners()]
         if now >= self._revive_at:
             effects += self._revive(now)
         if now >= self._seeds.next_at():
@@ -508,6 +508,10 @@ class Membership:
         self._gossip_at = now + self._settings.gossip_interval_s
         peers = self._beliefs.rotation.sample(self._settings.gossip_fanout)
         return [Send(peer, Gossip(self._beliefs.news_for(peer))) for peer in peers if self._beliefs.queue]
+
+    def _sync_partners(self) -> list[NodeId]:
+        """A node with a gateway cannot find a death by itself, and does not believe others like it."""
+        return [self.me.via[0].node] if self.me.via else self._beliefs.rotation.sample(1)
 
     def _sync_request(self) -> Sync:
         return Sync(_OPENING, (self.me,), self._beliefs.view.digests())

@@ -1,18 +1,17 @@
 """How long the attempts on a node have really run. After an absence, their owners keep the attempt that is ahead."""
 
-import math
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from meshflow.core.worker.held_jobs import HeldJobs
-from meshflow.core.worker.recent import Recent
 from meshflow.protocol.attempts import Attempt
+from meshflow.protocol.messages import COMPLETED_S
 
 _LEAST_S = 1.0
 """Shorter attempts are simply repeated, and shorter stops do not count."""
 
-_MAX_REMEMBERED = 1024
+_MAX_STOPS = 1024
 
 
 class _Stop(NamedTuple):
@@ -25,8 +24,8 @@ class RunningTimes:
 
     def __init__(self, held: HeldJobs) -> None:
         self._held = held
-        self._stops: deque[_Stop] = deque(maxlen=_MAX_REMEMBERED)
-        self._completed: Recent[Attempt, None] = Recent(_MAX_REMEMBERED)
+        self._stops: deque[_Stop] = deque(maxlen=_MAX_STOPS)
+        self._completed: dict[Attempt, None] = {}
 
     def note_stop(self, seconds: float, now: float) -> None:
         """This node has not run for this time."""
@@ -36,11 +35,16 @@ class RunningTimes:
     def note_completed(self, attempt: Attempt, took_s: float) -> None:
         """An attempt has its result."""
         if took_s >= _LEAST_S:
-            self._completed.note(attempt, None)
+            self._completed[attempt] = None
+
+    def keep_only(self, unacknowledged: Iterable[Attempt]) -> None:
+        """Owners have the results of all other attempts."""
+        if self._completed:
+            self._completed = {attempt: None for attempt in unacknowledged if attempt in self._completed}
 
     def of(self, attempts: Sequence[Attempt], now: float) -> tuple[tuple[Attempt, float], ...]:
         """`Holding.running_times` for these attempts."""
-        times = {attempt: math.inf for attempt in attempts if attempt in self._completed}
+        times = {attempt: COMPLETED_S for attempt in attempts if attempt in self._completed}
         listed = dict.fromkeys(attempts)
         for attempt, _, since in self._held.running():
             held = self._held.get(attempt)

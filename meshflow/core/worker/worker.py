@@ -643,6 +643,7 @@ class Worker:
         ]
 
     def _send_holding(self, now: float) -> list[Effect]:
+        self.running_times.keep_only(attempt for outbox in self._outboxes for attempt in outbox.ended)
         if not self._held and not self._outboxes:
             self._holding_at = math.inf
             return []

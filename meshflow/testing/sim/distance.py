@@ -12,10 +12,8 @@ from typing import assert_never
 from meshflow.core.membership.gateway_choice import Action, Announce, AskNodes, Contact, GatewayChoice, UseGateway
 from meshflow.core.node import Node
 from meshflow.ids import NodeId
-from meshflow.network.connections import Target
-from meshflow.network.forwarding import MAX_HOPS, Tree
 from meshflow.protocol.effects import Effect, Send
-from meshflow.protocol.member import Status
+from meshflow.protocol.member import MAX_GATEWAYS, Status
 from meshflow.protocol.messages import Message
 from meshflow.testing.sim.cluster import Cluster
 from meshflow.testing.sim.network import Line
@@ -24,6 +22,7 @@ DISTANCE = "distance"
 """The name on the command line."""
 
 _LINES = (None, Line(0.02, 125e6), Line(0.04, 2.5e6), Line(0.04, 12.5e6), Line(0.3, 12.5e6), Line(0.0, 2.5e6))
+_MAX_HOPS = 2 * MAX_GATEWAYS + 2
 _ASK_S = 0.1
 _TIMEOUT_S = 2.0
 _POLL_S = 0.1
@@ -98,7 +97,7 @@ class Gateways:
         cluster = self._cluster
         hop = self._next_hop(at, to)
         is_open = hop not in self.uplinks or self.uplinks[hop].gateway == at
-        if not is_open or hop_count > MAX_HOPS:
+        if not is_open or hop_count > _MAX_HOPS:
             return
         if (at, hop) == (origin, to):
             cluster.world.transmit(origin, to, message)
@@ -115,12 +114,10 @@ class Gateways:
     def _next_hop(self, at: NodeId, to: NodeId) -> NodeId:
         record = self._cluster.nodes[at].core.membership.members.get(to)
         gateways = [each.node for each in record.via] if record is not None else []
-        tree = Tree(at)
-        tree.place(to, gateways)
-        if at in self.uplinks and (gateway := self.uplinks[at].gateway) is not None:
-            tree.uplink = Target("", gateway)
-        hop = tree.next_hop(to)
-        return gateways[-1] if gateways and not tree.is_behind(to) and tree.uplink is None else hop
+        if at in gateways:
+            return (to, *gateways)[gateways.index(at)]
+        own = self.uplinks[at].gateway if at in self.uplinks else None
+        return own or (gateways[-1] if gateways else to)
 
 
 class _Uplink:

@@ -30,7 +30,7 @@ from meshflow.protocol.messages import Gossip, MembershipMessage, News, Probe, P
 _FRAME_BYTES = 40
 """An estimate for the header of the message, the routing frames and the ZMTP framing. TCP and IP are added once for
 many messages."""
-_RECORD_BYTES = 34
+_RECORD_BYTES = 36
 """An estimate for a record without its texts."""
 _VERDICT_BYTES = 23
 _ID_BYTES = 17
