@@ -1,0 +1,63 @@
+"""A node behind a slow line is shown as such, and keeps its work through an outage."""
+
+import json
+import time
+
+import pytest
+
+from meshflow.testing.lab.line_model import Quality
+from meshflow.testing.lab.lines import Line
+from tests.skips import LONG
+from tests.system.real_mesh import eventually
+from tests.system.test_reach import only_ssh_open, open_site
+
+pytestmark = pytest.mark.system
+
+FAR = Quality(round_trip_s=0.04, bits_per_s=20e6)
+CUT = Quality(loss_percent=100)
+
+FLOW = """
+import socket, time
+from pathlib import Path
+from meshflow import task, workflow
+
+@task(queue="gpu", OPTIONS)
+def train(out=None):
+    (Path.home() / "begun").touch()
+    while not (Path.home() / "enough").exists():
+        time.sleep(0.05)
+    if out:
+        Path(out).write_text(socket.gethostname())
+    (Path.home() / "ended").touch()
+    return socket.gethostname()
+
+flow = workflow(lambda: train(), name="flow")
+"""
+
+
+@LONG
+@pytest.mark.parametrize("options", ["", "outputs={'out': 'model.txt'}"], ids=["task", "step"])
+def test_an_attempt_that_ends_during_an_outage_replaces_the_second_one(tmp_path, options):
+    with open_site(tmp_path, only_ssh_open) as site, Line(site.gpu, FAR) as line:
+        other = site.add("lab2")
+        (site.desk.home / "project").mkdir()
+        (site.desk.home / "project/flow.py").write_text(FLOW.replace("OPTIONS", options))
+        site.sh("meshflow up gpu --slots 1 --queues gpu && cd project && meshflow submit flow.py")
+        eventually((site.gpu.home / "begun").exists, "the first attempt runs")
+        site.sh("meshflow up lab2 --slots 1 --queues gpu")
+        eventually(lambda: " ms)" in site.sh("meshflow nodes"), "the slow link is shown")
+        links = {each["name"]: each["slow_link"] for each in json.loads(site.sh("meshflow nodes -o json"))["items"]}
+        assert (links["desk"], links["lab2"]) == (None, None)
+        assert links["gpu"]["round_trip_s"] >= FAR.round_trip_s
+
+        line.set(CUT)
+        eventually((other.home / "begun").exists, "the second attempt runs")
+        (site.gpu.home / "enough").touch()
+        eventually((site.gpu.home / "ended").exists, "the first attempt has its result")
+        time.sleep(1)
+        line.set(FAR)
+        said = site.sh("timeout 100 meshflow logs --follow")
+        assert "also started elsewhere" in " ".join(said.split())
+        assert site.sh("meshflow result").split()[-1] == "gpu"
+        if options:
+            assert (site.desk.home / "project/model.txt").read_text() == "gpu"
