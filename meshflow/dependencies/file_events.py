@@ -77,8 +77,29 @@ def on_change(recording: Recording, frame: FrameType | None, path: object, *othe
         recording.add_write(absolute)
 
 
+def on_removal(recording: Recording, frame: FrameType | None, path: object, folder: object = None) -> None:
+    """A file or folder is removed."""
+    on_missed_removal(recording, frame, path, folder)
+    on_change(recording, frame, path, folder)
+
+
+def on_missed_removal(recording: Recording, frame: FrameType | None, path: object, folder: object = None) -> None:
+    """Note a path that is to be removed, if it is absent here. The project or the client may have it."""
+    is_of_client = states.is_hidden is not None
+    if not (recording.is_in_step or is_of_client) or folder not in (None, -1) or not frames.is_observed(frame):
+        return
+    absolute = absolute_path(os.fsdecode(path)) if isinstance(path, str | bytes | os.PathLike) else ""
+    if not absolute or states.status_of(absolute) is not None:
+        return
+    if WORKING_FOLDER in absolute:
+        recording.add_missed_removal(absolute)
+    elif is_of_client and os.path.isabs(os.fsdecode(path)):  # type: ignore[arg-type]
+        recording.add(Kind.EXISTS, absolute, dependencies.ABSENT)
+
+
 def on_rename(recording: Recording, frame: FrameType | None, source: object, target: object, *folders: object) -> None:
     """A file or folder is renamed."""
+    on_missed_removal(recording, frame, source, folders[0])
     if frames.is_observed(frame):
         for path, folder in zip((source, target), folders, strict=True):
             on_change(recording, frame, path, folder)

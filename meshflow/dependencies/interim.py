@@ -30,6 +30,12 @@ def failed_lookups() -> Sequence[str]:
         return [*(() if trace is None else trace.missing), *observer.recording.step_lookups]
 
 
+def missed_removals() -> Sequence[str]:
+    """The absolute paths in its working folder that the Python code of a step has tried to remove in vain."""
+    with observer.resumed():
+        return [*observer.recording.missed_removals]
+
+
 def step_writes() -> Sequence[str]:
     """The absolute paths in its working folder that the Python code of a step is known to have written."""
     with observer.resumed():

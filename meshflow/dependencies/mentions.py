@@ -101,6 +101,7 @@ class Mentions:
     history: FileHistory = field(default_factory=FileHistory)
     made_folders: set[str] = field(default_factory=set)
     removed: set[str] = field(default_factory=set)
+    removes_by_computed_pattern: bool = False
     entered: set[str] = field(default_factory=set)
     """The subfolders to which it changes."""
     words: set[str] = field(default_factory=set)
@@ -146,6 +147,7 @@ class Mentions:
         self.history.update(other.history)
         self.made_folders |= other.made_folders
         self.removed |= other.removed
+        self.removes_by_computed_pattern |= other.removes_by_computed_pattern
         self.words |= other.words
         self.subcommands |= other.subcommands
         self.inline_python |= other.inline_python
@@ -307,6 +309,8 @@ class CommandMentions:
         if name in ("rm", "rmdir"):
             self.found.removed.update(path for word in operands for path in self._located(word))
             for word in operands:
+                is_computed = _COMPUTED.search(word) or "{" in word
+                self.found.removes_by_computed_pattern |= bool(is_computed) and "*" in word and word[0] != "/"
                 self.found.history.remove(self._path_of(word))
         if name in _NON_READING:
             return

@@ -120,7 +120,9 @@ class Observer:
         self._handlers: dict[str, Callable[..., None]] = {
             **dict.fromkeys(("os.listdir", "os.scandir"), file_events.on_listing),
             **dict.fromkeys(("glob.glob", "pathlib.Path.glob", "pathlib.Path.rglob"), file_events.on_pattern),
-            **dict.fromkeys(("os.remove", "os.rmdir", "os.mkdir", "os.truncate"), file_events.on_change),
+            **dict.fromkeys(("os.mkdir", "os.truncate"), file_events.on_change),
+            **dict.fromkeys(("os.remove", "os.rmdir"), file_events.on_removal),
+            "shutil.rmtree": file_events.on_missed_removal,
             "ctypes.dlopen": file_events.on_library,
             "sqlite3.connect": file_events.on_database,
             **dict.fromkeys(("os.exec", "os.posix_spawn"), file_events.on_exec),

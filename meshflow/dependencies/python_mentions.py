@@ -202,7 +202,7 @@ class _PythonReader(ast.NodeVisitor):
             )
         elif name in _MAKING:
             self._found.made_folders.add(posixpath.normpath(first if first.replace(UNKNOWN, "") else owner))
-        elif name in _REMOVING:
+        elif name in _REMOVING and (name != "remove" or ast.unparse(call.func) in ("remove", "os.remove")):
             self._found.removed.add(posixpath.normpath(first or owner))
         elif name == _COPY_FOLDER and call.args[1:]:
             self._found.made_folders.add(posixpath.normpath(self._value(call.args[1])))

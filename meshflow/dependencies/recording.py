@@ -123,6 +123,8 @@ class Recording:
         """The inputs of a step that earlier steps have made. They are no events."""
         self.step_writes: set[str] = set()
         """Some paths in a step's working folder that its Python code has written."""
+        self.missed_removals: set[str] = set()
+        """The paths in a step's working folder that its Python code has tried to remove in vain."""
         self.step_lookups: dict[str, None] = {}
         """The paths in a step's working folder at which its Python code has found nothing."""
         self._read: dict[str, Dependency] = {}
@@ -147,6 +149,11 @@ class Recording:
         self._written_before: int | None = None
         self._hash_budget_bytes = _HASHED_BYTES
         self.started_ns = 0
+
+    def add_missed_removal(self, path: str) -> None:
+        """Python code has found nothing to remove at this path in a working folder."""
+        if len(self.missed_removals) < _MAX_STEP_LOOKUPS:
+            self.missed_removals.add(path)
 
     def add_step_lookup(self, path: str, *, is_written: bool = False) -> None:
         """Python code has found nothing at this path in a working folder. If it then writes it, the file is its own."""

@@ -30,6 +30,8 @@ status, access, _read_link = os.stat, os.access, os.readlink
 
 is_hidden: Callable[[str], bool] | None = None
 """Tells the paths that count as absent, because a look at them would fail the task (`ProjectGuard`)."""
+hidden_links: frozenset[str] = frozenset()
+"""Further such paths, which listings leave out too (`ClientLinks`)."""
 
 
 def status_of(path: str) -> os.stat_result | None:
@@ -37,7 +39,7 @@ def status_of(path: str) -> os.stat_result | None:
     try:
         if lookup_watch.active is not None and lookup_watch.active.is_untouched(path):
             return None
-        if is_hidden is not None and is_hidden(path):
+        if is_hidden is not None and (is_hidden(path) or path in hidden_links):
             return None
         return status(path)
     except (OSError, ValueError):
@@ -146,7 +148,8 @@ def entries_of(path: str) -> list[os.DirEntry[str]]:
         return []
     try:
         with os.scandir(path) as entries:
-            return sorted((each for each in entries if each.name not in _CACHES), key=lambda each: each.name)
+            shown = (each for each in entries if each.name not in _CACHES and each.path not in hidden_links)
+            return sorted(shown, key=lambda each: each.name)
     except (OSError, ValueError):
         return []
 

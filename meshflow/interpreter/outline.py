@@ -22,7 +22,7 @@ from meshflow.system import file_times
 QUIET = ("ignore", None, Warning, re.compile("<outline>"), 0)
 """The filter for the warnings of the parser. `catch_warnings` would also silence other threads."""
 
-_RUNNERS = ("importlib", "runpy", "__import__", "exec", "eval")
+_RUNNERS = ("importlib", "pkgutil", "runpy", "__import__", "exec", "eval")
 _BLOCKS = ("body", "handlers", "cases", "orelse", "finalbody")
 
 
@@ -162,7 +162,7 @@ class Outline:
     def is_dynamic(self) -> bool:
         """Whether it may import by a computed name, or run other code."""
         called = (self.full_name(each.func) for each in self.nodes(*_RUNNERS) if isinstance(each, ast.Call))
-        harmless = ("importlib.metadata.", "importlib.resources.")
+        harmless = ("importlib.metadata.", "importlib.resources.", "pkgutil.get_data")
         return any(name.partition(".")[0] in _RUNNERS and not name.startswith(harmless) for name in called)
 
     # --- other facts ---

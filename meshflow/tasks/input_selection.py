@@ -27,7 +27,7 @@ from meshflow.tasks.computed_names import ComputedNames
 from meshflow.tasks.environment_selection import EnvironmentSelector
 from meshflow.tasks.linked_inputs import warn_of_copied_links
 from meshflow.tasks.module_path import missed_module, warn_of_missed_modules
-from meshflow.tasks.removed_files import warn_of_ignored_removals
+from meshflow.tasks.removed_files import warn_of_computed_removals, warn_of_ignored_removals
 from meshflow.tasks.repository_use import uses_repository, warn_of_missing_repository
 from meshflow.tasks.value_selection import ValueUses, condensed, continued_outputs, value_uses
 from meshflow.volumes.implicit_inputs import MAX_FILES
@@ -139,6 +139,7 @@ class InputSelector:
         removing = [use for use in uses if use.mentions.removed and use.step._project_outputs is not None]
         removed = {use.step.name: _removed_of_others(use) for use in removing}
         warn_of_ignored_removals(removed, top, self._outputs.__contains__)
+        warn_of_computed_removals([use.step.name for use in removing if _only_cleans_up(use)])
 
     def _use_of(self, step: "Step", arguments: Mapping[str, object]) -> _Use:
         values = step._known_values(arguments)
@@ -238,6 +239,7 @@ class InputSelector:
         patterns = {text for text in mentions.patterns if _is_key(text) and not self._environments.above(top, text)}
         if not has_project:
             matched = [text for text in patterns if _has_undeclared_match(top, text, declared)]
+            matched += _data_beside_scripts(top, use)
             step._take_wanted(unavailable=sorted({*present, *elsewhere, *excess, *matched}))
             return
 
@@ -389,6 +391,13 @@ def _removed_of_others(use: _Use) -> list[str]:
     return _not_covered((path for path in paths if not is_scratch(path, use.step._scratch)), use.outputs)
 
 
+def _only_cleans_up(use: _Use) -> bool:
+    """Whether it removes by a computed pattern, although it is not known to make files that could match."""
+    mentions = use.mentions
+    may_make = mentions.uses_tools or "" in mentions.written or mentions.made_folders or use.step._scratch
+    return mentions.removes_by_computed_pattern and not may_make
+
+
 def _with_folders(path: str) -> list[str]:
     """For a pattern, the path and its folders; otherwise the path alone."""
     return [path, *(tree[:-1] for tree in trees_of(path))] if glob.has_magic(path) else [path]
@@ -447,6 +456,14 @@ def _has_undeclared_match(folder: str, text: str, declared: Iterable[str]) -> bo
     if not pattern.top or any(pattern.covers(name) or (is_tree(name) and text.startswith(name)) for name in declared):
         return False
     return os.path.isdir(f"{folder}/{pattern.top}")
+
+
+def _data_beside_scripts(top: str, use: _Use) -> list[str]:
+    """Some files in the subfolders of its scripts whose names these may compute."""
+    trees = {tree for key in use.scripts for tree in trees_of(key)[-1:]}
+    patterns = [text for text in use.mentions.guesses if text.startswith(tuple(trees)) and not is_tree(text)]
+    found = (key for text in patterns for key in islice(glob.iglob(text, root_dir=top), 3))
+    return [key for key in found if not key.endswith(SUFFIXES)]
 
 
 def _of_script(folder: str, key: str, modules: frozenset[str]) -> Mentions:

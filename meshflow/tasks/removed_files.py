@@ -2,7 +2,7 @@
 
 import glob
 import logging
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 
 _log = logging.getLogger(__name__)
 
@@ -23,4 +23,14 @@ def warn_of_ignored_removals(
             "note: task %r%s removes %s only in its own working folder, so the project keeps it; declare an "
             "intermediate file as a temp() output, and remove other files after the run",
             *(step, others, found[step]),
+        )
+
+
+def warn_of_computed_removals(steps: Collection[str]) -> None:
+    """These steps remove files by patterns that are not known before they run."""
+    if steps:
+        _log.warning(
+            "note: task %r removes files by a pattern only in its own working folder, so the project keeps its own; "
+            "remove them after the run, or if the task's own files are meant, name them in scratch=",
+            min(steps),
         )

@@ -22,8 +22,8 @@ from meshflow.errors import WorkflowError
 from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.protocol.project import behind_stand_ins
 from meshflow.sources.script import current_folder
-from meshflow.system import lookup_watch
 from meshflow.system.shell_syntax import ShellText
+from meshflow.tasks.client_links import ClientLinks
 from meshflow.tasks.command_step import Command, CommandStep, Launch, arguments_of
 from meshflow.volumes.keys import format_keys, is_scratch, trees_of
 from meshflow.volumes.working_folder import retain_on_failure, working_folder
@@ -74,7 +74,12 @@ class UsedScripts:
             with self._temporary_copy(has_host_data=not is_on_client) as copy:
                 with observer.paused(), _outside_stand_in():
                     launch = self._redirected(copy, {places[path] for path in outdated})
-                with self._linked_to_stand_in(copy, os.fspath(cwd)) if is_on_client else nullcontext():
+                links = (
+                    ClientLinks(self._step.name, self.scripts, self.keys, copy, os.fspath(cwd))
+                    if is_on_client
+                    else None
+                )
+                with nullcontext() if links is None else links.in_place():
                     yield launch._replace(scripts=staged)
             return
         yield Launch(self._commands, staged)
@@ -130,35 +135,6 @@ class UsedScripts:
                     f"task {self._step.name!r} has written files into the temporary copy of its scripts; write them "
                     "by relative paths, and declare them in outputs="
                 )
-
-    @contextmanager
-    def _linked_to_stand_in(self, copy: str, stand_in: str) -> Iterator[None]:
-        """A script may find the files of a client through its own path. They must be listed, and their use noticed."""
-        project = behind_stand_ins[stand_in]
-        at_top = (f"{project.path}/{os.fsdecode(name)}" for name in project.names)
-        trees = _trees(self.keys)
-        links = []
-        with observer.paused():
-            for path in (*at_top, *map(os.fsdecode, project.beside_scripts)):
-                key = path.removeprefix(f"{self.scripts.project}/")
-                is_data = key[: key.rfind("/") + 1] in trees and not key.endswith((*SUFFIXES, "__pycache__"))
-                if is_data and not os.path.lexists(f"{copy}/{key}"):
-                    os.symlink(f"{stand_in}/{os.path.relpath(path, project.path)}", f"{copy}/{key}")
-                    links.append(f"{copy}/{key}")
-            has_imports = any(key.endswith(".py") for key in self.keys)  # Python lists the folder of its script.
-            is_watched = not has_imports and lookup_watch.sees_listings(copy)
-            link_in = {os.path.dirname(link): link for link in links if is_watched}
-            watch = lookup_watch.LookupWatch((), link_in, copy)
-            watch.start()
-        try:
-            yield
-        finally:
-            with observer.paused():
-                watch.stop()
-                for folder in watch.listed:  # `find -type f` skips links without following them.
-                    os.path.exists(link_in[folder])
-                for link in filter(os.path.islink, links):  # Our own look at the copy would follow them.
-                    os.unlink(link)
 
     def _redirected(self, copy: str, outdated: set[str]) -> Launch:
         """The smallest change with which the commands reach no outdated script: other paths for the scripts, then

@@ -253,11 +253,33 @@ def test_a_script_that_looks_for_data_beside_itself_fails_and_names_it(project, 
     assert "it uses results" in project.run("run pipeline.py", 3)
 
 
-@pytest.mark.parametrize("code", ['cat "$(dirname "$0")"/*.csv; true', 'find "${0%/*}" -type f'])
+@pytest.mark.parametrize(
+    "code",
+    [
+        'cat "$(dirname "$0")"/*.csv; true',
+        'find "${0%/*}" -type f',
+        'f="${0%/*}/check_$#.s"h; ! [ -f "$f" ] || sh "$f"',
+    ],
+)
 def test_a_script_that_looks_for_data_in_its_subfolder_fails_and_names_it(project, code):
-    project.write({"tools/fit/new.csv": "", "tools/fit/look.sh": code})
+    project.write({"tools/fit/new.csv": "", "tools/fit/check_0.sh": "", "tools/fit/look.sh": code})
     project.script('pipeline = workflow(lambda: ShellTask("look", "sh tools/fit/look.sh")())')
     assert "it uses tools" in project.run("run pipeline.py", 3)
+
+
+@pytest.mark.parametrize("command", ["rm -f", "mkdir -p"])
+def test_a_script_that_removes_or_makes_a_name_beside_itself_fails(project, command):
+    name = "done.flag" if command == "rm -f" else "results"
+    project.write({"tools/done.flag": "", "tools/change.sh": f'{command} "$(dirname "$0")/{name}"'})
+    project.script('pipeline = workflow(lambda: ShellTask("change", "sh tools/change.sh")())')
+    assert f"has removed or made tools/{name}" in " ".join(project.run("run pipeline.py", 3).split())
+
+
+def test_files_beside_a_script_that_extends_its_search_path_are_no_use(project):
+    code = "import sys, pathlib; sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1])); import common"
+    project.write({"tools/s.py": code, "tools/README.md": "", "common.py": "print('found')", "data/a.csv": ""})
+    project.script('pipeline = workflow(lambda: ShellTask("s", "python tools/s.py")())')
+    assert "| found" in project.run("run pipeline.py")
 
 
 def test_a_script_lists_the_names_that_the_laptop_has_beside_it(project):
@@ -530,7 +552,7 @@ def test_a_call_that_uses_a_file_of_the_laptop_fails_and_names_it(project):
 
 
 TEMPORARY = f"""
-import glob, tempfile, meshflow
+import glob, shutil, tempfile, meshflow
 
 def save(path):
     os.makedirs(os.path.dirname(path))
@@ -547,16 +569,19 @@ with meshflow.Client(connect="{CONNECT}") as client:
     client.submit(save, "/tmp/results/a.txt").result()
 with meshflow.Client(connect="{CONNECT}") as client:
     client.submit(os.system, "cat /raid7/raw/*.csv 2>/dev/null | sed /word/d").result()
+with meshflow.Client(connect="{CONNECT}") as client:
+    client.submit(lambda: shutil.rmtree("/tmp/old-results", ignore_errors=True)).result()
 """
 
 
 def test_a_call_that_uses_the_temporary_folder_of_a_host_for_data_is_named(project):
     project.write({"calls.py": HEAD + TEMPORARY})
-    scratch, missed, written, in_command = project.run("python calls.py").splitlines()
+    scratch, missed, written, in_command, removed = project.run("python calls.py").splitlines()
     assert scratch == "[]"
     assert "inputs on lab1 (/tmp/of-laptop)" in missed
     assert "outputs on lab1 (/tmp/results/a.txt)" in written
     assert "inputs on lab1 (/raid7/raw)" in in_command
+    assert "lab1 (/tmp/old-results)" in removed
 
 
 DASK = f"""

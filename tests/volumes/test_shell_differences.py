@@ -437,3 +437,54 @@ def test_a_step_that_removes_files_by_computed_names_is_told(client, top, comman
     told = notes(run(client, top, step("clean", command, options)))
     assert ("originals remain: clean (in/a.txt)" in told) is is_told
     assert (top / "in/a.txt").exists()
+
+
+@pytest.mark.parametrize(
+    "removal", ["Path(name).unlink(missing_ok=True)", "os.rename(name, 'gone')", "os.remove(name)"]
+)
+def test_a_function_that_removes_a_file_which_it_has_not_got_is_told(client, top, removal):
+    write(top, {"trash/a.tmp": ""})
+    function = (
+        "import contextlib, os",
+        "@task(outputs=['out/f'])",
+        "def f():",
+        "    for name in ['pmt.a/hsart'[::-1], 'pmt.b/hsart'[::-1]]:",
+        f"        with contextlib.suppress(FileNotFoundError): {removal}",
+        "    Path('out/f').touch()",
+        "f()",
+    )
+    assert "originals remain: f (trash/a.tmp);" in notes(run(client, top, *function))
+
+
+@pytest.mark.parametrize(
+    ("command", "is_told"),
+    [
+        ("for e in bak tmp; do rm -f *.$$e; done", True),
+        ('s=a; rm -f "$$s".*', True),
+        ("bash -c 'rm -f *.{bak,aux}'", True),
+        ("t=part; split in/a.txt $$t.; rm $$t.*", False),
+        ("t=part; echo >$$t; rm $$t", False),
+    ],
+)
+def test_a_command_that_only_removes_by_a_computed_pattern_is_told(top, caplog, command, is_told):
+    packed(top, step("clean", command))
+    assert ("removes files by a pattern" in caplog.text) is is_told
+
+
+def test_the_removal_of_an_element_of_a_list_is_none_of_a_file():
+    assert python_mentions.of_source("names.remove('a.csv'); os.remove('b.csv')", "a.py").removed == {"b.csv"}
+
+
+def test_a_script_finds_the_plugins_beside_it(client, top):
+    code = "import os, pkgutil; print(*[each.name for each in pkgutil.iter_modules([os.path.dirname(__file__)])])"
+    write(top, {"tools/all.py": code, "tools/plugin.py": ""})
+    completed(run(client, top, step("all", "$python tools/all.py")))
+    assert outputs(top) == {"all": b"all plugin\n"}
+
+
+def test_a_step_on_another_volume_is_told_of_the_data_beside_its_script(client, top, tmp_path):
+    code = "import pathlib, sys; print(pathlib.Path(__file__).with_name(sys.argv[1] + '.gain').exists())"
+    write(top, {"tools/gain.py": code, "tools/a.gain": "7"})
+    (tmp_path / "lab").mkdir()
+    volume = f"volume=__import__('meshflow').Volume('lab', '{tmp_path}/lab')"
+    assert "tools/a.gain" in notes(run(client, top, step("gain", "$python tools/gain.py a", volume)))

@@ -208,7 +208,7 @@ WORDINGS = {
         "write the result to an output, or name them in scratch=",
     ),
     Topic.REMOVED_INPUTS: Wording(
-        "steps have removed or moved only their own copies of inputs, so the originals remain: ",
+        "steps have removed or moved files only in their own working folders, so the originals remain: ",
         "mark an intermediate file as temp(), remove others after the run, or if they may stay, name them in scratch=",
     ),
     Topic.LOST_PATHS: Wording(
@@ -261,7 +261,10 @@ CALL_WORDINGS = {
     Topic.PROJECT_COPY: WORDINGS[Topic.PROJECT_COPY],
     Topic.CHANGED_COPY: WORDINGS[Topic.CHANGED_COPY],
     Topic.OWN_COPY: Wording("calls have used a host's own files instead of yours, on ", _MOVE_CALLS),
-    Topic.OWN_DISK: Wording("calls have used files on the own disks of other hosts: ", WORDINGS[Topic.OWN_DISK].advice),
+    Topic.OWN_DISK: Wording(
+        "calls have used files on the own disks of other hosts: ",
+        "unless this is meant, pass the data as arguments and results, or use a shared disk",
+    ),
 }
 """For the notes that a client has of its calls."""
 
