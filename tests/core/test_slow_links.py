@@ -71,6 +71,12 @@ def test_a_busy_moment_is_no_distance_but_a_lasting_delay_is():
     assert measuring.link() is None
 
 
+def test_the_answers_of_a_node_that_was_stopped_are_no_distance():
+    measuring = Measuring()
+    measuring.probe(ANN, 9.0, 8.0, 7.0, 6.0, 5.0, 4.0)
+    assert measuring.link() is None
+
+
 def test_downloads_that_overlap_have_shared_the_link():
     measuring = Measuring()
     measuring.probe(ANN, *[0.001] * 5)

@@ -55,7 +55,8 @@ def test_a_far_node_needs_no_preset_and_owns_no_runs(round_trip_s):
 
 
 @pytest.mark.parametrize(
-    "seeds", [range(3), *(pytest.param(range(first, first + 20), marks=LONG) for first in range(0, 100, 20))]
+    "seeds",
+    [range(3), (82, 734, 992), *(pytest.param(range(first, first + 20), marks=LONG) for first in range(0, 100, 20))],
 )
 def test_random_faults(seeds):
     for seed in seeds:

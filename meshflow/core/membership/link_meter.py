@@ -21,6 +21,9 @@ _PROBE_COUNT = 5
 _DOWNLOAD_COUNT = 3
 """So many downloads must be slow before a link without delay is."""
 
+_LONGEST_S = 1.0
+"""A later answer comes from a node that was stopped or cut off."""
+
 _DELAY_WINDOW_S = 60.0
 """A round trip counts in its own window and in the next."""
 _SPEED_WINDOW_S = 3600.0
@@ -84,11 +87,12 @@ class LinkMeter:
 
     def note_answer(self, sender: NodeId, seq: int, now: float) -> None:
         """A probe was answered, perhaps by a helper."""
-        if (sender, seq) in self._sent:
+        took_s = now - self._sent.get((sender, seq), -math.inf)
+        self._sent.drop((sender, seq))
+        if took_s <= _LONGEST_S:
             if sender not in self._round_trips:
                 self._round_trips[sender] = _RoundTrips(now)
-            self._round_trips[sender].add(now - self._sent.get((sender, seq), now), now)
-            self._sent.drop((sender, seq))
+            self._round_trips[sender].add(took_s, now)
 
     def needs_probes(self, peer: NodeId) -> bool:
         """Whether a peer seems far, and more probes must confirm this."""

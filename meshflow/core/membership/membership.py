@@ -81,7 +81,8 @@ _GATEWAY_PATIENCE = 8.0
 which a second is on its way in each direction."""
 
 _ROUND_TRIP_MARGIN = 4.0
-"""A probe waits for at least so many round trips of a slow link before it asks helpers."""
+"""A probe waits for at least so many round trips of a slow link before it asks helpers, but no longer than
+behind a gateway."""
 
 _CHECK_ROUNDS = 3
 """The probe intervals that each step in the check of a link may take."""
@@ -398,8 +399,10 @@ class Membership:
 
     def _link_patience(self, end: Member) -> float:
         """The least factor for the time limits of a probe from or to this member."""
-        for_delay = _ROUND_TRIP_MARGIN * end.link.round_trip_s / self._settings.probe_timeout_s if end.link else 0.0
-        return max(for_delay, _GATEWAY_PATIENCE if end.via else 0.0)
+        if end.via:
+            return _GATEWAY_PATIENCE
+        round_trip_s = end.link.round_trip_s if end.link else 0.0
+        return min(_GATEWAY_PATIENCE, _ROUND_TRIP_MARGIN * round_trip_s / self._settings.probe_timeout_s)
 
     def _check_link(self, peer: NodeId, now: float) -> list[Effect]:
         if peer == self.me.id or not self._beliefs.is_living(peer):
