@@ -109,7 +109,7 @@ def test_a_connection_that_does_not_ask_for_it_is_not_passed_on(nodes):
     other.forget(hidden.me)
     other.introduce(hidden.me, gateway.address)
     other.send(hidden.me, Probe(1))
-    nodes.loopback.run(until=lambda: gateway.counts.bad == 1)
+    nodes.loopback.run(until=lambda: gateway.counts.bad == 1 or bool(nodes.loopback.got[hidden.me]))
     assert nodes.loopback.got[hidden.me] == []
 
 

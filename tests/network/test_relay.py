@@ -1,5 +1,6 @@
 """The two ends of a tunnel, joined by a pair of sockets instead of ssh."""
 
+import select
 import socket
 import threading
 from contextlib import ExitStack
@@ -28,5 +29,5 @@ def test_a_reverse_tunnel_leads_only_to_its_own_target(asks_for):
         targets = {"nothing": [], "another port": [*other.getsockname()], "the keys of a mesh": ["default"]}
         far.open(accepted, targets[asks_for])
         client.sendall(b"hello")
-        node.settimeout(PATIENCE_S)
+        assert select.select([node, other, client], [], [], PATIENCE_S)[0] == [node]
         assert opened.enter_context(node.accept()[0]).recv(5) == b"hello"

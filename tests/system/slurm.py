@@ -105,8 +105,9 @@ class Slurm:
 
 
 @contextmanager
-def running_slurm(lab: Lab, *, login_runs_jobs: bool = False) -> Iterator[Slurm]:
-    """A cluster on the new hosts `login` and `compute`. The test is skipped if there can be none."""
+def running_slurm(lab: Lab, *, login_runs_jobs: bool = False, shares_home: bool = False) -> Iterator[Slurm]:
+    """A cluster on the new hosts `login` and `compute`. The test is skipped if there can be none. With `shares_home`,
+    jobs have all files of the login host."""
     if missing := [name for name in _PROGRAMS if shutil.which(name, path=_PATH) is None]:
         pytest.skip(needs("slurm", f"{missing[0]} is not installed"))
     with ExitStack() as opened:
@@ -131,7 +132,8 @@ def running_slurm(lab: Lab, *, login_runs_jobs: bool = False) -> Iterator[Slurm]
         munge = f"munged --force --socket={folder}/munge.socket {files} && touch {folder}/has-munge"
         login = _start(opened, slurm, hosts[0], f"{munge} && slurmctld -D")
         eventually(lambda: (folder / "has-munge").exists() or login.poll() is not None, "munged has started")
-        daemons = [login, _start(opened, slurm, hosts[1], "slurmd -D")]
+        enter = f"nsenter --target {hosts[0].spaces.pid} --mount " if shares_home else ""
+        daemons = [login, _start(opened, slurm, hosts[1], f"{enter}slurmd -D")]
         daemons += [_start(opened, slurm, hosts[0], "slurmd -D")] if login_runs_jobs else []
 
         def has_ended() -> bool:

@@ -14,6 +14,7 @@ from meshflow.testing.lab.hosts import Host, Lab
 from meshflow.testing.lab.ssh import SSH_PORT, SshKeys, enable_ssh
 from tests.skips import LONG, need_ssh_lab
 from tests.system.real_mesh import eventually
+from tests.system.slurm import running_slurm
 
 pytestmark = pytest.mark.system
 
@@ -208,6 +209,28 @@ def test_a_cluster_joins_whose_compute_nodes_reach_only_their_login_node(tmp_pat
         assert (site.desk.home / "out.txt").read_text() == "raw compute True"
         assert site.calls("gpu") == ["compute", "True"]
         assert "batch stopped" in " ".join(site.sh("meshflow down").split())
+
+
+@LONG
+def test_up_adds_a_cluster_of_slurm_whose_compute_nodes_reach_only_their_login_node(tmp_path):
+    need_ssh_lab()
+    with Lab(tmp_path) as lab, running_slurm(lab, shares_home=True) as slurm:
+        login, compute, desk = lab.hosts["login"], lab.hosts["compute"], lab.add_host("desk")
+        login.environment["SLURM_CONF"] = slurm.environment["SLURM_CONF"]
+        keys = SshKeys(lab.folder)
+        for host in (login, desk):
+            enable_ssh(host, keys)
+        site = Site(lab, lab.add_host, desk, login)
+        user_behind_nat(site)
+        compute.drop("input", "output", peer=lab.hosts["router"].ip)
+        (desk.home / "flow.py").write_text(FLOW)
+        (desk.home / "raw.txt").write_text("raw")
+        assert "pool slurm" in site.sh("meshflow up login --slurm 2 --time 10m --slots 1 --queues gpu || true")
+        assert "made on compute" in site.sh("meshflow submit flow.py --follow")
+        assert (desk.home / "out.txt").read_text() == "raw compute True"
+        assert "via login" in site.sh("meshflow nodes")
+        site.sh("meshflow down")
+        eventually(lambda: not slurm.jobs(), "the jobs have ended")
 
 
 @LONG

@@ -9,7 +9,7 @@ from meshflow.testing.lab.spaces import LabFailed, run
 
 SSH_PORT = 22
 
-_SESSION_VARIABLES = ("PATH", "PYTHONPATH", "TMPDIR", "LANG", "MESHFLOW_")
+_SESSION_VARIABLES = ("SLURM_CONF", "PATH", "PYTHONPATH", "TMPDIR", "LANG", "MESHFLOW_")
 """The beginnings of the names of a host's variables that a login gets too."""
 
 
