@@ -433,6 +433,10 @@ class Node:
                 # Answers to clients (NodeStatus, StoreAnswers, Draining) mean nothing to a node.
                 return []
 
+    def note_store_progress(self, now: float) -> None:
+        """A large request or answer is crossing a slow link, so other requests only wait behind it."""
+        self._standing.store_answered(now)
+
     def answered(self, token: int, answers: Sequence[object], now: float) -> list[Effect]:
         """The store has performed the requests of an Ask."""
         self._jobs_at = now

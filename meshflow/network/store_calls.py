@@ -15,12 +15,14 @@ from meshflow.network.problems import ConnectionLost, MessageTooLarge, Silent, U
 from meshflow.protocol.client_messages import StoreAnswers, StoreAsk
 from meshflow.protocol.member import Destination
 from meshflow.protocol.requests import Request
-from meshflow.protocol.stream_messages import StreamMessage
+from meshflow.protocol.stream_messages import Segment, StreamMessage
 from meshflow.protocol.structs import replace
 from meshflow.protocol.wire import encode_message
 from meshflow.store.remote import AskTooLarge
 
 _POLL_S = 0.5
+_PROGRESS_BYTES = 1_000_000
+"""A link that needs many seconds for less is at fault, and not just slow."""
 
 
 class StoreCalls:
@@ -28,7 +30,8 @@ class StoreCalls:
     returns the keys of the mesh, and is called for each new ClientConnection. `timeout_s` is the maximum time for an
     answer, from the last progress of a large message. `mesh` is the name of the
     caller's mesh. `detour` returns the address of a node that passes requests on to a holder whose link is cut.
-    `is_alive` says whether such a node is still worth waiting for."""
+    `is_alive` says whether such a node is still worth waiting for. `on_progress` is called for each megabyte of a large
+    message."""
 
     def __init__(
         self,
@@ -38,7 +41,9 @@ class StoreCalls:
         mesh: str = "",
         detour: Callable[[Destination], Destination | None] = lambda _: None,
         is_alive: Callable[[Destination], bool] = lambda _: True,
+        on_progress: Callable[[], object] = lambda: None,
     ) -> None:
+        self._on_progress = on_progress
         self._is_alive = is_alive
         self._detour = detour
         self._keys = keys
@@ -82,12 +87,17 @@ class StoreCalls:
         connection = self._connection_to(helper or holder)
         number = self._begin(helper or holder, replace(ask, is_borrowed=helper is None, mesh=self._mesh))
         deadline = time.monotonic() + self._timeout_s
+        reported_bytes = 0
         while (now := time.monotonic()) < deadline:
             for each in self._messages.flush(now):
                 connection.send(each)
             message = connection.receive(min(deadline - now, _POLL_S))
             if isinstance(message, StreamMessage):
                 deadline = time.monotonic() + self._timeout_s
+                moved_bytes = message.start if isinstance(message, Segment) else message.taken_bytes
+                if abs(moved_bytes - reported_bytes) >= _PROGRESS_BYTES:
+                    reported_bytes = moved_bytes
+                    self._on_progress()
             match message and self._messages.receive(message, time.monotonic()):
                 case StoreAnswers() as answers if answers.number == number:
                     for each in self._messages.flush(now):

@@ -245,7 +245,7 @@ async def _serve(options: NodeOptions, share: Share, opened: ExitStack) -> int:
     spool = FileSpool(lambda: state_folder(options.mesh, os.environ))
     node = _node(options, member, share, spool, loop.time())
 
-    borrow = partial(_borrow_store, node, transport, ring, limits, options, locator)
+    borrow = partial(_borrow_store, node, transport, ring, limits, options, locator, loop)
 
     def storage(on_state: Callable[[str], None]) -> StoreThread:
         return StoreThread(partial(locator.open, borrow), loop, locator.observe(on_state), locator.version)
@@ -527,10 +527,18 @@ def _borrow_store(
     limits: TransportSettings,
     options: NodeOptions,
     locator: StoreLocator,
+    loop: asyncio.AbstractEventLoop,
 ) -> Store:
     """The store of another node."""
     detour, is_alive = partial(_detour, node), partial(_is_alive, node)
-    calls = StoreCalls(lambda: ring.keys, limits, mesh=options.mesh, detour=detour, is_alive=is_alive)
+
+    def on_progress() -> None:
+        with suppress(RuntimeError):  # The loop has ended.
+            loop.call_soon_threadsafe(lambda: node.note_store_progress(loop.time()))
+
+    calls = StoreCalls(
+        lambda: ring.keys, limits, mesh=options.mesh, detour=detour, is_alive=is_alive, on_progress=on_progress
+    )
     return RemoteStore(calls, lambda: _holders(node, (*options.join, *locator.seeds), transport.gateway_address))
 
 

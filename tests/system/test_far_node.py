@@ -61,3 +61,32 @@ def test_an_attempt_that_ends_during_an_outage_replaces_the_second_one(tmp_path,
         assert site.sh("meshflow result").split()[-1] == "gpu"
         if options:
             assert (site.desk.home / "project/model.txt").read_text() == "gpu"
+
+
+UPLOADS = """
+import os
+from meshflow import task, workflow
+
+size = task(lambda data: len(data), name="size")
+
+@task(queue="gpu")
+def train(_):
+    return size(os.urandom(10_000_000)).result()
+
+flow = workflow(lambda: train.map([0, 1, 2, 3]), name="flow")
+"""
+
+
+@LONG
+def test_a_long_upload_to_the_store_is_no_fault_of_its_node(tmp_path):
+    with open_site(tmp_path, only_ssh_open) as site, Line(site.gpu, FAR):
+        (site.desk.home / "flow.py").write_text(UPLOADS)
+        site.sh("meshflow up gpu --slots 4 --queues gpu && meshflow submit flow.py")
+        warnings = set()
+
+        def has_completed():
+            warnings.update(site.warnings())
+            return json.loads(site.sh("meshflow runs -o json"))["items"][0]["state"] == "completed"
+
+        eventually(has_completed, "the run has completed")
+        assert "ailing_node" not in warnings
