@@ -607,7 +607,8 @@ class Node:
             self._jobs_at = now
             self._refresh_members()
             effects += self._runs.node_gone(node, now)
-        if (link := self.membership.meter.link(self.membership.me, now)) != self.membership.me.link:
+        meter = self.membership.meter
+        if now >= meter.due_at and (link := meter.link(self.membership.me, now)) != self.membership.me.link:
             effects += self._propagate(self.membership.update_self(now, link=link), now)
             self._refresh_members()
         if (ailment := self._standing.ailment(now)) != self.membership.me.ailment:

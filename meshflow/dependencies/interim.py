@@ -33,7 +33,7 @@ def failed_lookups() -> Sequence[str]:
 def missed_removals() -> Sequence[str]:
     """The absolute paths in its working folder that the Python code of a step has tried to remove in vain."""
     with observer.resumed():
-        return [*observer.recording.missed_removals]
+        return tuple(observer.recording.missed_removals)
 
 
 def step_writes() -> Sequence[str]:

@@ -239,8 +239,7 @@ class InputSelector:
         patterns = {text for text in mentions.patterns if _is_key(text) and not self._environments.above(top, text)}
         if not has_project:
             matched = [text for text in patterns if _has_undeclared_match(top, text, declared)]
-            matched += _data_beside_scripts(top, use)
-            step._take_wanted(unavailable=sorted({*present, *elsewhere, *excess, *matched}))
+            step._take_wanted(unavailable=sorted({*present, *elsewhere, *excess, *matched, *_data_beside(top, use)}))
             return
 
         step._project_outputs = self._project_outputs
@@ -458,7 +457,7 @@ def _has_undeclared_match(folder: str, text: str, declared: Iterable[str]) -> bo
     return os.path.isdir(f"{folder}/{pattern.top}")
 
 
-def _data_beside_scripts(top: str, use: _Use) -> list[str]:
+def _data_beside(top: str, use: _Use) -> list[str]:
     """Some files in the subfolders of its scripts whose names these may compute."""
     trees = {tree for key in use.scripts for tree in trees_of(key)[-1:]}
     patterns = [text for text in use.mentions.guesses if text.startswith(tuple(trees)) and not is_tree(text)]

@@ -345,12 +345,15 @@ class Staging:
             stale_files.warn_of_old_versions(self.storage)
         altered = [path for path in self._inputs if not self._is_input(path)]
         self._tell_lost(Topic.CHANGED_INPUTS, [*filter(os.path.lexists, altered)])
-        removed = [*filterfalse(os.path.lexists, altered), *self._missed_removals(folder)]
-        self._tell_lost(Topic.REMOVED_INPUTS, [path for path in removed if self._stays(os.path.relpath(path, folder))])
+        if removed := [*filterfalse(os.path.lexists, altered), *self._missed_removals(folder)]:
+            staying = [path for path in removed if self._stays(os.path.relpath(path, folder))]
+            self._tell_lost(Topic.REMOVED_INPUTS, staying)
 
     def _missed_removals(self, folder: str) -> list[str]:
         """The paths that the step has tried to remove, and whose files only the volume has."""
-        paths = interim.missed_removals() if folder_of(self._volume) is not None else ()
+        paths = interim.missed_removals()
+        if not paths or folder_of(self._volume) is None:
+            return []
         absent = [path for path in paths if path.startswith(f"{folder}/") and not os.path.lexists(path)]
         keys = [path.removeprefix(f"{folder}/") for path in absent if path not in self._inputs]
         return [f"{folder}/{key}" for key in keys if self._stays(key) and self.storage.exists(key)]

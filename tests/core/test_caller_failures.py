@@ -11,7 +11,7 @@ from meshflow.protocol.blob_messages import BlobsDone
 from meshflow.protocol.effects import Send
 from meshflow.protocol.job_adapter import read_needs, write_needs
 from meshflow.protocol.member import NO_DISK, PoolOffer
-from meshflow.protocol.messages import Cancel, Holding, Offer, Owned, ReportsAck, Returned, Wanted, Work
+from meshflow.protocol.messages import Cancel, Demand, Holding, Offer, Owned, ReportsAck, Returned, Wanted, Work
 from meshflow.protocol.outcome_adapter import with_outcome
 from meshflow.protocol.outcomes import Cause, Outcome
 from meshflow.protocol.records import State, Usage, Value
@@ -125,9 +125,20 @@ def test_broken_connection_triggers_query_only_to_node_in_use() -> None:
     assert calling.caller.disconnected(NodeId("stranger")) == []
 
 
+def test_a_call_that_still_waits_goes_on_at_its_rejoined_node() -> None:
+    calling, _, attempt = out(b"7")
+    calling.meet(BOB)
+    calling.meet(ANN, BOB)
+    calling.pop(ANN)
+    calling.hear(ANN, Holding((attempt,), 0, 0))
+    assert calling.pop(ANN, ReportsAck, Cancel) == [ReportsAck(CALLS, 1)]
+    assert calling.caller.counts == (1, 0)
+
+
 def test_rejoined_node_gets_cancel_for_reassigned_calls() -> None:
     calling, _, attempt = out(b"7")
     calling.meet(BOB)
+    calling.hear(BOB, Demand(1, 0))
     calling.meet(ANN, BOB)
     calling.pop(ANN)
     calling.hear(ANN, Holding((attempt, Attempt(RUN, 1, 1, 1)), 0, 0))

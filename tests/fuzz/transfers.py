@@ -77,6 +77,9 @@ class _Party:
     def has_detour(self, node: NodeId) -> bool:
         return False
 
+    def note_download(self, holder: NodeId, size_bytes: int, took_s: float) -> None:
+        pass
+
     def gateway_to(self, node: NodeId) -> NodeId:
         return NO_NODE
 

@@ -1,6 +1,7 @@
 """A node behind a slow line is shown as such, and keeps its work through an outage."""
 
 import json
+import subprocess
 import time
 
 import pytest
@@ -90,3 +91,40 @@ def test_a_long_upload_to_the_store_is_no_fault_of_its_node(tmp_path):
 
         eventually(has_completed, "the run has completed")
         assert "ailing_node" not in warnings
+
+
+LONG_CALL = """
+import socket, time
+from pathlib import Path
+import meshflow
+
+@meshflow.task(queue="gpu")
+def train():
+    (Path.home() / "begun").touch()
+    while not (Path.home() / "enough").exists():
+        time.sleep(0.05)
+    return socket.gethostname()
+
+with meshflow.Client() as client:
+    print(client.submit(train).result(timeout=100))
+"""
+
+
+@LONG
+@pytest.mark.parametrize("has_spare", [True, False])
+def test_a_long_call_goes_on_after_an_outage(tmp_path, has_spare):
+    with open_site(tmp_path, only_ssh_open) as site, Line(site.gpu, FAR) as line:
+        other = site.add("lab2")
+        site.sh("meshflow up gpu --slots 1 --queues gpu")
+        with site.desk.start("python", "-c", LONG_CALL, stdout=subprocess.PIPE, text=True) as program:
+            eventually((site.gpu.home / "begun").exists, "the first attempt runs")
+            site.sh(f"meshflow up lab2 --slots 1 --queues {'gpu' if has_spare else 'task'}")
+            (site.gpu.home / "begun").unlink()
+            line.set(CUT)
+            eventually(lambda: "gpu" not in site.states(), "the node counts as dead")
+            eventually(lambda: (other.home / "begun").exists() == has_spare, "a spare node has the call")
+            line.set(FAR)
+            eventually(lambda: site.states().get("gpu") == "alive", "the node is back")
+            (site.gpu.home / "enough").touch()
+            assert program.communicate()[0].split() == ["gpu"]
+        assert not (site.gpu.home / "begun").exists()

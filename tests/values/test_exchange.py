@@ -77,6 +77,9 @@ class Node:
     def has_detour(self, node: NodeId) -> bool:
         return node in self.detours
 
+    def note_download(self, holder: NodeId, size_bytes: int, took_s: float) -> None:
+        pass
+
     def gateway_to(self, node: NodeId) -> NodeId:
         """As the test has set it."""
         return self.gateways.get(node, NO_NODE)

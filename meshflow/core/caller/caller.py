@@ -14,8 +14,9 @@ Invariants:
 
 import math
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
+from meshflow.core.caller.absent_calls import AbsentCalls, LostCall
 from meshflow.core.caller.call_batches import MAX_DEPTH, Call, Function, SerializedBatch, Serializer
 from meshflow.core.caller.caller_settings import MARGIN_BYTES, CallerSettings
 from meshflow.core.caller.lease_supply import EndLease, LeaseSupply, SendCalls
@@ -37,7 +38,7 @@ from meshflow.protocol.client_messages import OpenCalls
 from meshflow.protocol.effects import Effect, Send
 from meshflow.protocol.job_adapter import write_needs
 from meshflow.protocol.jobs import BatchJob, Input, Job, LeaseJob
-from meshflow.protocol.member import NO_DISK, Member
+from meshflow.protocol.member import NO_DISK, Member, may_share_disks
 from meshflow.protocol.messages import (
     Booked,
     Cancel,
@@ -57,7 +58,7 @@ from meshflow.protocol.messages import (
 )
 from meshflow.protocol.needs import NO_NEEDS
 from meshflow.protocol.outcome_adapter import read_outcome
-from meshflow.protocol.outcomes import Cause, Outcome
+from meshflow.protocol.outcomes import Cause, Note, Outcome, Topic
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import WriteOutput
 from meshflow.protocol.software import FitAnswer
@@ -113,6 +114,7 @@ class Caller:
         """The leases. The shell reports here which nodes are near, and when a process disconnects."""
         self._leases = self.lease_supply.leases
         self._batches: dict[int, tuple[Call, ...]] = {}
+        self._absent = AbsentCalls()
         self._serialize = serialize
         self._seen: dict[NodeId, int] = {}
         """The number of the last report of each node that this client works with; 0 before the first one."""
@@ -317,8 +319,15 @@ class Caller:
         self._waiting.set_members(members)
         for node in self._active.nodes:
             if node not in alive:
-                for number, _ in self._active.at(node):
+                for number, attempt in self._active.at(node):
+                    batch = self._batches.get(number, ())
+                    sent_at = self._active.sent_at(number)
                     self._lose(self._take(number), "its node is gone", is_guest=node in guests)
+                    self._absent.add(node, attempt, batch, sent_at)
+        for node in alive if self._absent else ():
+            for lost in self._absent.take_waiting(node):
+                if self._waiting.withdraw(lost.call):
+                    self._resume(lost, node)
         for node in [node for node in self._seen if node not in alive]:
             del self._seen[node]
 
@@ -336,11 +345,14 @@ class Caller:
                 self._dispatcher.with_needs.booked(sender, needs, runs)
             case Reports(granted=granted, received=received):
                 self._demand(sender, granted, received, now)
-                return self._reports(sender, message, now)
+                return [] if sender in self._absent else self._reports(sender, message, now)
             case Holding(attempts=attempts, granted=granted, received=received, answers=answers):
                 self._demand(sender, granted, received, now)
                 self._give_up(sender, [attempt for attempt, cause in message.stuck if cause == NO_DISK])
-                return self._on_holding(sender, attempts, now, is_answer=answers == self._run)
+                if sender in self._absent and (answers is not None or not self._dispatcher.is_member(sender)):
+                    return [Send(sender, ReportsAck(self._run, self._seen[sender] + 1))]  # The client is alive.
+                replaced = self._keep_ahead(sender, dict(message.running_times), now)
+                return replaced + self._on_holding(sender, attempts, now, is_answer=answers == self._run)
             case _:
                 pass
         return []
@@ -416,6 +428,34 @@ class Caller:
         effects: list[Effect] = [Send(sender, ReportsAck(self._run, self._seen[sender] + 1))]
         return [*effects, Send(sender, Cancel(stale))] if stale else effects
 
+    def _keep_ahead(self, node: NodeId, running_times: Mapping[Attempt, float], now: float) -> list[Effect]:
+        """A member has said how long its calls have run. If it was absent, they may go on."""
+        effects: list[Effect] = []
+        for lost in self._absent.take(node):
+            call = lost.call
+            if lost.attempt in running_times and self._may_replace(call, node, now - running_times[lost.attempt]):
+                later, other = self._active.get(call.batch)
+                self._take(call.batch)
+                self._resume(lost, node)
+                effects.append(Send(other, Cancel((later,))))
+                self.projects.tell([Note(Topic.SECOND_START, repr(call.function.name))])
+        return effects
+
+    def _resume(self, lost: LostCall, node: NodeId) -> None:
+        call = lost.call
+        call.batch = lost.attempt.task
+        call.loss_count -= 1
+        self._batches[call.batch] = (call,)
+        self._waiting.line(call.function).out_count += 1
+        self._active.put(lost.attempt, node, lost.sent_at)
+
+    def _may_replace(self, call: Call, node: NodeId, started_at: float) -> bool:
+        """Whether the call runs alone on other disks than those of this node, and has started later."""
+        if len(self._batches.get(call.batch, ())) != 1 or self._active.sent_at(call.batch) <= started_at:
+            return False
+        members = self._dispatcher.members
+        return not may_share_disks(members[node], members[self._active.get(call.batch)[1]])
+
     def _give_up(self, node: NodeId, stuck: Sequence[Attempt]) -> None:
         """Send stuck calls again, once, if their node gets no more of them. It is then told to end them."""
         for attempt in stuck:
@@ -449,6 +489,8 @@ class Caller:
     def flush(self, now: float) -> list[Effect | SendCalls | EndLease]:
         """Send all calls for which there is room. Must be called after each batch of input, and at `deadline`."""
         self._waiting.add_due(now)
+        if self._absent and self.is_idle:
+            self._absent.clear()
         self._waiting.update_pauses()
         if self.faults.excluded:
             self.faults.readmit(now)

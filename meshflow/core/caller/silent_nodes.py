@@ -36,7 +36,9 @@ class SilentNodes:
 
     def without(self, members: Sequence[Member], now: float) -> list[Member]:
         """The members that the client uses. It keeps those that it could not replace."""
-        self._avoided_until = {node: until for node, until in self._avoided_until.items() if until > now}
+        living = {each.id: None for each in members}  # A node that returns from the dead has a working link again.
+        avoided = self._avoided_until.items()
+        self._avoided_until = {node: until for node, until in avoided if until > now and node in living}
         others = [each for each in members if each.id not in self._avoided_until]
         served = {queue: None for each in others if not each.is_draining for queue in each.queues}
         return [each for each in members if each.id not in self._avoided_until or self._is_needed(each, served)]

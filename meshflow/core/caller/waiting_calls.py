@@ -191,6 +191,15 @@ class WaitingCalls:
         for function in functions:
             self._touch(function)
 
+    def withdraw(self, call: Call) -> bool:
+        """Remove a call, because a node has it after all. Returns whether it has waited."""
+        line = self._lines.get(call.function)
+        if line is None or call not in line.waiting:
+            return False
+        line.waiting.remove(call)
+        self._touch(call.function)
+        return True
+
     def drop_cancelled(self, functions: Mapping[Function, None]) -> None:
         """Remove the cancelled calls of these functions."""
         self._delayed = sorted(each for each in self._delayed if not each[2].is_cancelled)

@@ -79,7 +79,8 @@ class LinkMeter:
         self._round_trips: dict[NodeId, _RoundTrips] = {}
         self._downloads: deque[_Download] = deque(maxlen=_MAX_REMEMBERED)
         self._speeds: deque[_Speed] = deque(maxlen=_MAX_REMEMBERED)
-        self._updated_at = -math.inf
+        self.due_at = math.inf
+        """From when `link` may have another result."""
 
     def note_probe(self, target: NodeId, seq: int, now: float) -> None:
         """A probe is sent."""
@@ -92,6 +93,7 @@ class LinkMeter:
         if took_s <= _LONGEST_S:
             if sender not in self._round_trips:
                 self._round_trips[sender] = _RoundTrips(now)
+                self.due_at = min(self.due_at, now)
             self._round_trips[sender].add(took_s, now)
 
     def needs_probes(self, peer: NodeId) -> bool:
@@ -113,9 +115,7 @@ class LinkMeter:
 
     def link(self, me: Member, now: float) -> SlowLink | None:
         """The link that the record of this node should have."""
-        if now < self._updated_at + _UPDATE_S or not self._round_trips:
-            return me.link
-        self._updated_at = now
+        self.due_at = now + _UPDATE_S
         round_trip_s = self._round_trip_s(me)
         if round_trip_s is None:
             return me.link

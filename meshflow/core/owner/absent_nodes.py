@@ -55,8 +55,8 @@ class AbsentNodes:
 
     def is_awaited(self, node: NodeId) -> bool:
         """Whether an attempt might go on if the node came back now, or if it listed its attempts."""
-        lost = self._lost.get(node) or self._returned.get(node, [])
-        return any(self._may_go_on(each) or self._may_replace(each) for each in lost)
+        lost = self._lost.get(node) or self._returned.get(node)
+        return lost is not None and any(self._may_go_on(each) or self._may_replace(each) for each in lost)
 
     def back(self, node: NodeId) -> list[Attempt]:
         """The attempts that go on now that the node is back, and then those that may follow them in chains."""

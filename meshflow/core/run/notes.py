@@ -260,6 +260,10 @@ CALL_WORDINGS = {
     ),
     Topic.PROJECT_COPY: WORDINGS[Topic.PROJECT_COPY],
     Topic.CHANGED_COPY: WORDINGS[Topic.CHANGED_COPY],
+    Topic.SECOND_START: Wording(
+        "calls have also started elsewhere while their nodes were absent: ",
+        "the first attempts went on, so if these calls change shared data, such as a database, check it",
+    ),
     Topic.OWN_COPY: Wording("calls have used a host's own files instead of yours, on ", _MOVE_CALLS),
     Topic.OWN_DISK: Wording(
         "calls have used files on the own disks of other hosts: ",

@@ -167,7 +167,6 @@ const fields = pairs => h("dl", {}, pairs.filter(Boolean).map(([name, value]) =>
 const table = (heads, rows) => block("rows", h("table", {}, h("thead", {}, tr(heads.map(each => h("th", { scope: "col", class: each.split(".")[1] }, each.split(".")[0])))), h("tbody", {}, rows)));
 const td = (kind, ...content) => h("td", { class: kind || null, title: kind.includes("text") ? content[0] : null }, content);
 const row = (address, key, ...cells) => h("tr", { tabindex: 0, "data-key": key, onclick: event => { if (!event.target.closest("a")) go(address); } }, cells);
-const linkText = ({ round_trip_s, bytes_per_s }) => `${Math.round(round_trip_s * 1000)} ms${bytes_per_s ? `, ${Math.round(bytes_per_s * 8e-6)} Mbit/s` : ""}`;
 const link = (address, ...text) => h("a", { href: `#${address}` }, text);
 
 const command = text => button(h("code", {}, text), async event => {
@@ -295,7 +294,7 @@ const places = {
           const [, id, dag] = busy.run.match(/^([^/]*)\/?(.*)$/s), name = busy.is_call ? `calls of ${busy.task}` : titled(busy.task, busy.label);
           return h(busy.is_call ? "span" : "a", { class: "slot busy", href: !busy.is_call && `#/runs/${[id, dag, busy.task].map(part).join("/")}`, title: `${name}, for ${took(busy.running_s)}` }, name);
         })),
-        fields([["Queues", node.queues.join(", ")], ["Host", node.host], node.gateway && ["Gateway", mesh.nodes.items.find(each => each.id === node.gateway)?.name ?? "gone"], node.slow_link && ["Slow link", linkText(node.slow_link)], ...Object.entries(node.resources).map(drawResource), node.time_left_s && ["Ends in", took(node.time_left_s)], ...node.running ? [["Version", node.version], ["Up", took(node.uptime_s)], ["Tasks done", node.done_count]] : [], node.store_error && ["Store", span("problem", node.store_error)]])))),
+        fields([["Queues", node.queues.join(", ")], ["Host", node.host], ...Object.entries(node.resources).map(drawResource), node.time_left_s && ["Ends in", took(node.time_left_s)], ...node.running ? [["Version", node.version], ["Up", took(node.uptime_s)], ["Tasks done", node.done_count]] : [], node.store_error && ["Store", span("problem", node.store_error)]])))),
       mesh.pools.map(pool => [h2("Pool ", span("name", pool.id)),
         soft(`${capital(pool.state)}: ${pool.jobs.length} of at most ${counted(pool.max_jobs, "job")} of ${took(pool.time_s)}, for the ${pool.queues.length > 1 ? "queues" : "queue"} ${pool.queues.join(", ")}, submitted on ${pool.host}`),
         pool.jobs.length ? h("div", { class: "sheet flat", "data-key": `pool/${pool.id}` }, table(["Job", "State", "Id", "Reason"], pool.jobs.map(job => h("tr", { "data-key": job.name },
