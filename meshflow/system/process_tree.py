@@ -52,12 +52,22 @@ node."""
 _oom_score_before = b"0"
 """That of the node. A process without privileges may not be allowed a lower one."""
 
+_parent: int | None = None
+"""The process with which this one exits."""
+
 
 def exit_with_parent(parent: int) -> None:
     """Ask the kernel to send SIGTERM to this process as soon as its parent, the process `parent`, has ended."""
+    global _parent
+    _parent = parent
     _prctl(_PR_SET_PDEATHSIG, signal.SIGTERM)
-    if os.getppid() != parent:  # The parent has ended before this call.
+    if has_lost_parent():  # It has ended before this call.
         os.kill(os.getpid(), signal.SIGTERM)
+
+
+def has_lost_parent() -> bool:
+    """Whether the parent of `exit_with_parent` has ended. This is true before the signal arrives."""
+    return _parent is not None and os.getppid() != _parent
 
 
 def adopt_orphans() -> None:

@@ -117,7 +117,12 @@ def root(folder, x):
 """
 
 
-def test_callers_of_a_killed_node_undo_nothing(tmp_path):
+def parent_of(pid):
+    return int(Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[1])
+
+
+@pytest.mark.parametrize("with_fork_servers", [False, True])
+def test_callers_of_a_killed_node_undo_nothing(tmp_path, with_fork_servers):
     bodies = ["wait_for('never').result()", "time.sleep(600)"] * 2
     ledgers = [Ledger(tmp_path / f"effects{number}") for number in range(len(bodies))]
     with host(tmp_path) as mesh:
@@ -127,8 +132,15 @@ def test_callers_of_a_killed_node_undo_nothing(tmp_path):
             script = mesh.write("own.py", HEADER + LEAVES + OWN_FINALLY.format(body=body) + FOOTER)
             mesh.submit(script, {"folder": str(ledger.folder)})
             eventually(lambda ledger=ledger: [*ledger.folder.glob("*.pid")], "the block")
-        mesh.signal("a", signal.SIGKILL)
         pids = [int(path.stem) for path in tmp_path.glob("effects*/*.pid")]
+        if with_fork_servers:  # Then nothing kills the callers, and the kernel sends them SIGTERM.
+            servers = {*map(parent_of, pids)}
+            servers.update({*map(parent_of, servers)} - {mesh.pid("a")})
+            for pid in (mesh.pid("a"), *servers):
+                os.kill(pid, signal.SIGSTOP)
+            for pid in servers:
+                os.kill(pid, signal.SIGKILL)
+        mesh.signal("a", signal.SIGKILL)
         eventually(lambda: not any(map(is_running, pids)), "the ends of the callers")
     assert not [*tmp_path.glob("effects*/closed")]
 

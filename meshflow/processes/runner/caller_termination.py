@@ -2,6 +2,7 @@
 clean up, or will start again, and must undo nothing."""
 
 import _thread
+import os
 import signal
 import threading
 import time
@@ -12,6 +13,7 @@ from types import FrameType
 from meshflow.errors import RequestFailed
 from meshflow.processes.runner import termination
 from meshflow.protocol.task_calls import END_CALLS
+from meshflow.system import process_tree
 
 _CALL_MODULES = ("meshflow.processes.runner.task_caller", "meshflow.processes.runner.awaited_calls")
 
@@ -30,6 +32,14 @@ def exit_without_cleanup() -> None:
     termination.run_in_main_thread(termination.exit_terminated)
     while True:
         time.sleep(_RESEND_S)
+
+
+def exit_if_orphaned() -> None:
+    """For the signal handler. A task whose fork server has died is lost, and starts again."""
+    if process_tree.has_lost_parent():
+        for pid in process_tree.tree_of(os.getpid())[1:]:
+            process_tree.send_signal(pid, signal.SIGTERM)
+        termination.exit_terminated()
 
 
 class CallerTermination:

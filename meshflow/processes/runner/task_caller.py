@@ -33,7 +33,7 @@ from meshflow.processes.runner.call_errors import error_of
 from meshflow.processes.runner.call_requests import CallRequests, Identity
 from meshflow.processes.runner.call_roles import Block, Checkpoint, Role, is_last_call_of, role_of_call
 from meshflow.processes.runner.call_settings import CallSettings
-from meshflow.processes.runner.caller_termination import is_in_call_code
+from meshflow.processes.runner.caller_termination import exit_if_orphaned, is_in_call_code
 from meshflow.processes.runner.elapsed_time import condition_on_elapsed_time, use_of_elapsed_time
 from meshflow.processes.runner.ended_calls import EndedCalls
 from meshflow.processes.runner.guarded_calls import GuardedCalls
@@ -174,6 +174,7 @@ class TaskCaller:
         way, so there the task learns of its end through its calls."""
         if not self._ends.keeps_facts or frame is None:
             return False
+        exit_if_orphaned()
         is_behind = self._replay is not None and self._replay.is_behind
         must_not_raise = is_in_call_code(frame) or is_behind or self._owner.refusal is not None
         is_deferred = must_not_raise and not self._job.is_resumable
