@@ -10,6 +10,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import dropwhile, pairwise
 
+from meshflow.dependencies import removals
 from meshflow.dependencies.commands import _NON_READING, SHELLS, _is_prefix, _outputs
 from meshflow.dependencies.file_history import EXTENDS_TABLE, FileHistory
 from meshflow.dependencies.named_files import WORD
@@ -101,7 +102,7 @@ class Mentions:
     history: FileHistory = field(default_factory=FileHistory)
     made_folders: set[str] = field(default_factory=set)
     removed: set[str] = field(default_factory=set)
-    removes_by_computed_pattern: bool = False
+    """Paths and patterns of the shell, which may have `UNKNOWN` parts."""
     entered: set[str] = field(default_factory=set)
     """The subfolders to which it changes."""
     words: set[str] = field(default_factory=set)
@@ -147,7 +148,6 @@ class Mentions:
         self.history.update(other.history)
         self.made_folders |= other.made_folders
         self.removed |= other.removed
-        self.removes_by_computed_pattern |= other.removes_by_computed_pattern
         self.words |= other.words
         self.subcommands |= other.subcommands
         self.inline_python |= other.inline_python
@@ -272,7 +272,10 @@ class CommandMentions:
         self._own_paths += len(_RESOLVES_OWN_PATH.findall(text.source))
         self._has_subshell |= any(sign in text.source for sign in "(`")
         parsed = outline(text.source)
+        removed = removals.Removals(text) if any(name in text.source for name in removals.PROGRAMS) else None
         for call in (*parsed.calls, *parsed.loose_calls):
+            if removed is not None:
+                self._add_removed(removed.of(call))
             for operator, word in call.redirections:
                 for target in expand(word, text.values, {}):
                     if ">" in operator:
@@ -306,11 +309,9 @@ class CommandMentions:
             for word in operands:
                 self._add_written(word)
                 self.found.made_folders.update(self._located(word))
-        if name in ("rm", "rmdir"):
+        if name in removals.PROGRAMS:
             self.found.removed.update(path for word in operands for path in self._located(word))
             for word in operands:
-                is_computed = _COMPUTED.search(word) or "{" in word
-                self.found.removes_by_computed_pattern |= bool(is_computed) and "*" in word and word[0] != "/"
                 self.found.history.remove(self._path_of(word))
         if name in _NON_READING:
             return
@@ -392,6 +393,10 @@ class CommandMentions:
         else:
             self.found.history.write(self._path_of(word))
         self.found.written.update(self._located(word))
+
+    def _add_removed(self, words: Sequence[str]) -> None:
+        paths = (posixpath.join(folder, word) for folder in self._folders for word in words)
+        self.found.removed.update(posixpath.normpath(_COMPUTED.sub(UNKNOWN, path)) for path in paths)
 
     def _path_of(self, word: str) -> str:
         return _COMPUTED.sub(UNKNOWN, posixpath.join(self._folders[-1], word))

@@ -56,6 +56,7 @@ def from_top(folder: str, mentions: Mentions) -> Mentions:
         guesses=_from(folder, mentions.guesses),
         written=_from(folder, mentions.written),
         made_folders=_from(folder, mentions.made_folders),
+        removed=_from(folder, mentions.removed),
         history=FileHistory(
             appended=_from(folder, history.appended),
             updated=_from(folder, history.updated),

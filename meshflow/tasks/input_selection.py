@@ -27,7 +27,7 @@ from meshflow.tasks.computed_names import ComputedNames
 from meshflow.tasks.environment_selection import EnvironmentSelector
 from meshflow.tasks.linked_inputs import warn_of_copied_links
 from meshflow.tasks.module_path import missed_module, warn_of_missed_modules
-from meshflow.tasks.removed_files import warn_of_computed_removals, warn_of_ignored_removals
+from meshflow.tasks.removed_files import StepRemovals, warn_of_ignored_removals
 from meshflow.tasks.repository_use import uses_repository, warn_of_missing_repository
 from meshflow.tasks.value_selection import ValueUses, condensed, continued_outputs, value_uses
 from meshflow.volumes.implicit_inputs import MAX_FILES
@@ -137,9 +137,7 @@ class InputSelector:
         resolving = [use for use in uses if use.mentions.resolves_links and use.step._project_outputs is not None]
         warn_of_copied_links({use.step.name: _copied_files(use) for use in resolving}, top)
         removing = [use for use in uses if use.mentions.removed and use.step._project_outputs is not None]
-        removed = {use.step.name: _removed_of_others(use) for use in removing}
-        warn_of_ignored_removals(removed, top, self._outputs.__contains__)
-        warn_of_computed_removals([use.step.name for use in removing if _only_cleans_up(use)])
+        warn_of_ignored_removals(map(_removals_of, removing), top, self._outputs.__contains__)
 
     def _use_of(self, step: "Step", arguments: Mapping[str, object]) -> _Use:
         values = step._known_values(arguments)
@@ -382,24 +380,11 @@ def _copied_files(use: _Use) -> set[str]:
     return undeclared | use.inputs if use.step._copy_inputs else {*_not_covered(undeclared, use.inputs)}
 
 
-def _removed_of_others(use: _Use) -> list[str]:
-    """What it removes, without what it may create itself."""
+def _removals_of(use: _Use) -> StepRemovals:
+    """Without the files that it writes itself."""
     mentions = use.mentions
-    made = {*mentions.written, *mentions.made_folders, *(tree[:-1] for text in use.outputs for tree in trees_of(text))}
-    paths = [path for path in mentions.removed - {"", "."} if _is_key(path) and made.isdisjoint(_with_folders(path))]
-    return _not_covered((path for path in paths if not is_scratch(path, use.step._scratch)), use.outputs)
-
-
-def _only_cleans_up(use: _Use) -> bool:
-    """Whether it removes by a computed pattern, although it is not known to make files that could match."""
-    mentions = use.mentions
-    may_make = mentions.uses_tools or "" in mentions.written or mentions.made_folders or use.step._scratch
-    return mentions.removes_by_computed_pattern and not may_make
-
-
-def _with_folders(path: str) -> list[str]:
-    """For a pattern, the path and its folders; otherwise the path alone."""
-    return [path, *(tree[:-1] for tree in trees_of(path))] if glob.has_magic(path) else [path]
+    paths = mentions.removed - (mentions.written - mentions.made_folders) - {"", "."}
+    return StepRemovals(use.step.name, [*filter(_is_key, paths)], use.outputs, use.step._scratch)
 
 
 def _scratch_of_others(use: _Use, patterns: Iterable[str], others: Sequence[_Use]) -> set[str]:

@@ -2,23 +2,46 @@
 
 import glob
 import logging
-from collections.abc import Callable, Collection, Iterable, Mapping
+import os
+import re
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from fnmatch import fnmatchcase
+from typing import NamedTuple
+
+from meshflow.dependencies.scripts import UNKNOWN
+from meshflow.volumes.keys import is_scratch
+from meshflow.volumes.patterns import Pattern
 
 _log = logging.getLogger(__name__)
 
+_COMPUTED_PARTS = re.compile(rf"(?:{UNKNOWN}|\*)+")
 
-def warn_of_ignored_removals(
-    removed: Mapping[str, Iterable[str]], project: str, is_output: Callable[[str], bool]
-) -> None:
-    """`removed` has relative paths or patterns of the shell, by the names of the steps that do not write them."""
 
-    def stays(path: str) -> bool:
-        return is_output(path) or any(glob.iglob(path, root_dir=project))
+class StepRemovals(NamedTuple):
+    """What the code of one step removes."""
 
-    found = {step: path for step, paths in removed.items() if (path := next(filter(stays, sorted(paths)), ""))}
-    if found:
-        step = min(found)
-        others = f" (and {len(found) - 1} more)" if len(found) > 1 else ""
+    step: str
+    paths: Collection[str]
+    """Relative paths or patterns of the shell, which may have `UNKNOWN` parts."""
+    outputs: Collection[str]
+    """Texts for `Pattern`."""
+    scratch: Sequence[str]
+
+
+def warn_of_ignored_removals(steps: Iterable[StepRemovals], project: str, is_output: Callable[[str], bool]) -> None:
+    """`is_output` tells whether any step has this output."""
+    found = {each.step: path for each in steps if (path := _first_ignored(each, project, is_output))}
+    if not found:
+        return
+    step = min(found)
+    others = f" (and {len(found) - 1} more)" if len(found) > 1 else ""
+    if UNKNOWN in found[step]:
+        _log.warning(
+            "note: task %r%s removes files that match %s only in its own working folder, so the project keeps its "
+            "own; remove them after the run, or if the task's own files are meant, name them in scratch=",
+            *(step, others, _widened(found[step])),
+        )
+    else:
         _log.warning(
             "note: task %r%s removes %s only in its own working folder, so the project keeps it; declare an "
             "intermediate file as a temp() output, and remove other files after the run",
@@ -26,11 +49,36 @@ def warn_of_ignored_removals(
         )
 
 
-def warn_of_computed_removals(steps: Collection[str]) -> None:
-    """These steps remove files by patterns that are not known before they run."""
-    if steps:
-        _log.warning(
-            "note: task %r removes files by a pattern only in its own working folder, so the project keeps its own; "
-            "remove them after the run, or if the task's own files are meant, name them in scratch=",
-            min(steps),
-        )
+def _first_ignored(removals: StepRemovals, project: str, is_output: Callable[[str], bool]) -> str:
+    """A path that means a file which the project keeps; empty: there is none."""
+    outputs = [*map(Pattern, removals.outputs)]
+
+    def is_own(key: str) -> bool:
+        return is_scratch(key, removals.scratch) or any(each.covers(key) for each in outputs)
+
+    for path in sorted(removals.paths, key=lambda path: (UNKNOWN in path, path)):
+        if is_own(path) or _is_left_out(path, removals.scratch):
+            continue
+        if is_output(path) or not all(map(is_own, _files_matching(_widened(path), project))):
+            return path
+    return ""
+
+
+def _is_left_out(path: str, scratch: Sequence[str]) -> bool:
+    """A computed name is left to the run, which notices its lookup. A computed pattern may mean the `scratch`."""
+    if UNKNOWN not in path:
+        return False
+    return not glob.has_magic(path) or any(fnmatchcase(each, _widened(path)) for each in scratch)
+
+
+def _files_matching(pattern: str, project: str) -> Iterator[str]:
+    """With those in matching folders."""
+    for match in glob.iglob(pattern, root_dir=project):
+        if not os.path.isdir(f"{project}/{match}"):
+            yield match
+        for folder, _, names in os.walk(f"{project}/{match}"):
+            yield from (f"{folder.removeprefix(f'{project}/')}/{name}" for name in names)
+
+
+def _widened(path: str) -> str:
+    return _COMPUTED_PARTS.sub("*", path) if UNKNOWN in path else path

@@ -1,6 +1,7 @@
 """Where the working directory of a step differs from the project, it gets the same result or the run says so."""
 
 import re
+import shlex
 import shutil
 import subprocess
 
@@ -223,7 +224,9 @@ def test_a_step_that_resolves_the_copy_of_a_link_is_told(top, caplog, command, o
         ("rm -f missing.txt", "", ""),
         ("echo 1 > old.txt; rm old.txt", "", ""),
         ("rm -f old.txt", "scratch=['*.txt']", ""),
-        ("rm -rf in; mkdir in", "", ""),
+        ("rm -rf in; mkdir in", "", "in"),
+        ("rm -rf in; mkdir in", "scratch=['in/']", ""),
+        ("rm -rf work; mkdir work", "", ""),
         ("rm -f $o out/*", "", ""),
     ],
 )
@@ -456,19 +459,62 @@ def test_a_function_that_removes_a_file_which_it_has_not_got_is_told(client, top
     assert "originals remain: f (trash/a.tmp);" in notes(run(client, top, *function))
 
 
-@pytest.mark.parametrize(
-    ("command", "is_told"),
-    [
-        ("for e in bak tmp; do rm -f *.$$e; done", True),
-        ('s=a; rm -f "$$s".*', True),
-        ("bash -c 'rm -f *.{bak,aux}'", True),
-        ("t=part; split in/a.txt $$t.; rm $$t.*", False),
-        ("t=part; echo >$$t; rm $$t", False),
-    ],
-)
-def test_a_command_that_only_removes_by_a_computed_pattern_is_told(top, caplog, command, is_told):
+REMOVALS = [
+    "for e in bak tmp; do rm -f *.$e; done",
+    "for e in log toc; do rm -f *.$e; done",
+    's=a; rm -f "$s".*',
+    's=b; rm -f "$s".*',
+    'export s=a; t=${s}.b; rm -f "$t"*',
+    "s=b; s=a; rm -f $s.*",
+    "rm -f *.{bak,aux}",
+    "rm -f *.{log,toc}",
+    "rm -f {a,b}.{log,{bak,toc}}",
+    "rm -f in/part{1..3}.dat",
+    "rm -f in/chunk{1..3}.dat",
+    "rm -f ?.bak",
+    "rm -f [ab].bak",
+    "old='*.toc *.bak'; rm -f $old",
+    "cd in && for n in part; do rm -f $n*; done",
+    'rm -f "$PWD"/*.bak',
+    "rm -f $(echo a).*",
+    "rm -f $(echo a).tmp.*",
+    "d=$(echo in); rm -f $d/*.dat",
+    "s=b; echo a | while read s; do rm -f $s.b*; done",
+    "d=$(mktemp -d); touch $d/x; rm -f $d/*; rmdir $d",
+    "t=piece; split in/a.txt $t.; rm $t.*",
+    "t=piece; echo >$t; rm $t",
+    "mkdir -p in; rm -f in/*.dat",
+    "mkdir -p in; rm -f in/*.log",
+]
+
+
+@pytest.mark.parametrize("before", ["true", "tar cf /dev/null in; mkdir -p work"])
+@pytest.mark.parametrize("command", REMOVALS)
+def test_a_removal_is_told_if_bash_would_remove_a_file_of_the_project(top, tmp_path, caplog, before, command):
+    files = {"a.bak": "", "in/part1.dat": ""}
+    write(top, {**files, "clean.sh": f"{before}; {command}"})
+    copy = shutil.copytree(top, tmp_path / "copy")
+    subprocess.run(["bash", "clean.sh"], cwd=copy, check=True)
+    is_removed = not all((copy / name).exists() for name in files)
+    for each in ("bash clean.sh", f"bash -c {shlex.quote(f'{before}; {command}')}".replace("$", "$$")):
+        caplog.clear()
+        packed(top, step("clean", each))
+        assert ("only in its own working folder" in caplog.text) is is_removed
+
+
+@pytest.mark.parametrize("command", ["rm -f out/*", "rm -rf out; mkdir out"])
+@pytest.mark.parametrize(("name", "is_told"), [("out/clean", False), ("out/old", True)])
+def test_a_step_that_empties_the_folder_of_its_outputs_is_told_of_other_files(top, caplog, command, name, is_told):
+    write(top, {name: ""})
     packed(top, step("clean", command))
-    assert ("removes files by a pattern" in caplog.text) is is_told
+    assert ("only in its own working folder" in caplog.text) is is_told
+
+
+@pytest.mark.parametrize(("scratch", "is_told"), [("*.bak", False), ("*.log", True)])
+def test_scratch_says_that_a_computed_pattern_means_the_files_of_the_step(top, caplog, scratch, is_told):
+    write(top, {"a.bak": ""})
+    packed(top, step("clean", "rm -f $$(date +%s)*.bak", f"scratch=[{scratch!r}]"))
+    assert ("removes files that match *.bak only" in caplog.text) is is_told
 
 
 def test_the_removal_of_an_element_of_a_list_is_none_of_a_file():
