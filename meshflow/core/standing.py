@@ -77,6 +77,8 @@ class Standing:
         member, pulses = event.member, self._runs.pulses
         has_ended = isinstance(event, MemberLeft) or (isinstance(event, MemberDied) and event.has_crashed)
         pulses.note_end(member.id, is_certain=has_ended)
+        if isinstance(event, MemberDied) and (member.via or not has_ended):  # A broken tunnel looks like a crash.
+            self._runs.node_silent(member.id, now)
         self._spared.pop(member.id, None)
         self._grace_until.pop(member.id, None)
         if isinstance(event, MemberSuspected | MemberDied) and not (has_ended or member.is_keeper):

@@ -9,8 +9,8 @@ from meshflow.protocol.events import ResultDiscarded
 from meshflow.protocol.jobs import TaskJob
 from meshflow.protocol.messages import COMPLETED_S, Cancel
 from meshflow.protocol.outcome_adapter import read_outcome
-from meshflow.protocol.outcomes import Topic
-from meshflow.protocol.records import RunEnded, State
+from meshflow.protocol.outcomes import Cause, Outcome, Topic
+from meshflow.protocol.records import RunEnded, State, Stop
 from meshflow.system.shared_disks import has_exports, has_network_disk
 from tests.core.builders import ANN, BOB, ME, attempt, dag, finished, member, task
 from tests.core.driven import DrivenDag
@@ -85,6 +85,37 @@ def test_an_attempt_survives_several_absences():
     driven.owner.liveness.node_gone(ANN)
     assert driven.hand_out(0, to=BOB, now=130.0) == [attempt(0, 3)]
     assert come_back(driven, 140.0, now=140.0) == [Send(BOB, Cancel((attempt(0, 3),)))]
+
+
+def silent_with_only_attempt():
+    """ANN has a task with `at_most_once`, and was declared dead at 100 s without a sign that its process has ended."""
+    driven = DrivenDag(dag("a", "", task("a", at_most_once=True)))
+    driven.hand_out(0)
+    driven.write()
+    driven.dispatcher.set_members([member(ME), member(BOB)])
+    driven.dispatcher.silent_since[ANN] = 100.0
+    assert driven.owner.liveness.node_gone(ANN) == []
+    return driven
+
+
+def test_a_task_that_cannot_repeat_waits_for_its_silent_node():
+    driven = silent_with_only_attempt()
+    driven.owner.wake(125.0)
+    del driven.dispatcher.silent_since[ANN]
+    driven.owner.liveness.node_back(ANN, 126.0)
+    driven.owner.wake(200.0)
+    driven.report(finished(attempt(0)))
+    assert driven.fold.states == [State.COMPLETED]
+
+
+@pytest.mark.parametrize(("stop", "now"), [(None, 131.0), (Stop.CANCEL, 101.0)])
+def test_it_is_lost_if_the_node_stays_away_or_the_run_is_cancelled(stop, now):
+    driven = silent_with_only_attempt()
+    if stop:
+        driven.owner.ask_stop(stop, Outcome(Cause.CANCELLED))
+    assert driven.owner.liveness.deadline() <= now
+    driven.owner.wake(now)
+    assert "it may run at most once" in driven.fold.ends[0].reason
 
 
 def test_stops_of_a_node_are_no_running_time():

@@ -64,6 +64,20 @@ def test_an_attempt_that_ends_during_an_outage_replaces_the_second_one(tmp_path,
             assert (site.desk.home / "project/model.txt").read_text() == "gpu"
 
 
+@LONG
+def test_a_task_with_at_most_once_goes_on_after_an_outage(tmp_path):
+    with open_site(tmp_path, only_ssh_open) as site, Line(site.gpu, FAR) as line:
+        (site.desk.home / "flow.py").write_text(FLOW.replace("OPTIONS", "at_most_once=True"))
+        site.sh("meshflow up gpu --slots 1 --queues gpu && meshflow submit flow.py")
+        eventually((site.gpu.home / "begun").exists, "the attempt runs")
+        line.set(CUT)
+        eventually(lambda: "dead" in site.sh("meshflow nodes"), "the node counts as dead")
+        line.set(FAR)
+        (site.gpu.home / "enough").touch()
+        site.sh("timeout 100 meshflow logs --follow")
+        assert site.sh("meshflow result").split()[-1] == "gpu"
+
+
 UPLOADS = """
 import os
 from meshflow import task, workflow

@@ -174,6 +174,8 @@ class Dispatcher:
         """The queues and runs whose jobs have come or gone since the last `upcoming`."""
         self.members: dict[NodeId, Member] = {}
         """The living members."""
+        self.silent_since: dict[NodeId, float] = {}
+        """When former members were declared dead, if nothing shows that their processes have ended."""
         self._has_common_ailment = False
         self._matches: dict[Constraints, Match] = {}
         self._turns: dict[str, int] = {}

@@ -42,7 +42,8 @@ class AbsentNodes:
     def gone(self, node: NodeId) -> None:
         """The current attempts of this node are about to be lost."""
         fold = self._fold
-        lost = [_Lost(attempt, task in fold.started_on, fold.attempts[task]) for task, attempt in self._active.at(node)]
+        repeatable = [each for each in self._active.at(node) if not fold.tasks.shapes[each[0]].at_most_once]
+        lost = [_Lost(attempt, task in fold.started_on, fold.attempts[task]) for task, attempt in repeatable]
         lost += self._returned.pop(node, ())
         if lost:
             self._lost[node] = lost

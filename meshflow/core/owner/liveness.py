@@ -9,6 +9,8 @@ Invariants:
    have killed.
 3. A task whose node does not know of its attempt is UNLOGGED until an append succeeds. Another owner may have
    completed the task while this one was cut off.
+4. An attempt with `at_most_once` stays current for `absent_s` after its node has fallen silent. No other attempt can
+   take its place, so this delays no recovery.
 """
 
 import math
@@ -51,6 +53,8 @@ class Liveness:
         self._dispatcher, self._receipts, self._settings = dispatcher, receipts, settings
         self._fold, self._log, self._active = scheduler.fold, scheduler.log, scheduler.active
         self._asked_at = -math.inf
+        self._awaited_until: dict[NodeId, float] = {}
+        """The nodes of invariant 4."""
 
     # --- lists of attempts ---
 
@@ -102,8 +106,17 @@ class Liveness:
     def ask_silent(self, now: float) -> list[Effect]:
         """Ask the nodes for their lists that have not mentioned their attempts for some time."""
         self._asked_at = now
+        effects = self._give_up_awaited(now)
         silent = self._active.ask(now - self._settings.silent_s, now)
-        return [Send(node, Owned(self._log.run, self._log.epoch)) for node in silent]
+        return effects + [Send(node, Owned(self._log.run, self._log.epoch)) for node in silent]
+
+    def _give_up_awaited(self, now: float) -> list[Effect]:
+        is_cancelled = self._fold.stop is Stop.CANCEL
+        effects: list[Effect] = []
+        for node in [node for node, until in self._awaited_until.items() if until <= now or is_cancelled]:
+            del self._awaited_until[node]
+            effects += self._lose_with_node(node, self._active.at(node))
+        return effects
 
     def deadline(self) -> float:
         """When `ask_silent` is next due."""
@@ -147,8 +160,15 @@ class Liveness:
         self._receipts.gone(node)
         self.absent.gone(node)
         self._attempts.dying.node_gone(node)
+        attempts = self._active.at(node)
+        if (silent_since := self._dispatcher.silent_since.get(node)) is not None:  # invariant 4
+            self._awaited_until[node] = silent_since + self._settings.absent_s
+            attempts = tuple(each for each in attempts if not self._fold.tasks.shapes[each[0]].at_most_once)
+        return self._lose_with_node(node, attempts)
+
+    def _lose_with_node(self, node: NodeId, attempts: Sequence[tuple[int, Attempt]]) -> list[Effect]:
         effects: list[Effect] = []
-        for task, attempt in self._active.at(node):
+        for task, attempt in attempts:
             if is_repeated := (task, node) in self._fold.history.lost_on:
                 self._placement.avoid(task, node)
             is_excused = is_repeated and attempt.epoch < self._log.epoch  # invariant 2
@@ -157,6 +177,7 @@ class Liveness:
 
     def node_back(self, node: NodeId, now: float) -> bool:
         """A node is a member, perhaps again. Returns whether attempts that were lost with the node go on."""
+        self._awaited_until.pop(node, None)
         if resumed := self.absent.back(node):
             self._log.add(Noted(f"node {self._attempts.names.get(node, node)} is back, and its attempts go on"))
         for attempt in resumed:
