@@ -429,6 +429,10 @@ class RunView:
                 return [replace(event, hostname="") if task.node else event]
             case ChangeKind.STARTED:
                 return [self._of_task(JobStartedEvent, dag, task, at)]
+            case ChangeKind.RESUMED:
+                event = self._of_task(JobStartedEvent, dag, task, at)
+                self.failed_attempts = [each for each in self.failed_attempts if each.uuid != event.uuid]
+                return [event]
             case ChangeKind.ENDED:
                 return [self._end_event(dag, change, at)]
             case ChangeKind.FAILED:

@@ -112,7 +112,7 @@ def test_a_task_that_cannot_repeat_waits_for_its_silent_node():
 def test_it_is_lost_if_the_node_stays_away_or_the_run_is_cancelled(stop, now):
     driven = silent_with_only_attempt()
     if stop:
-        driven.owner.ask_stop(stop, Outcome(Cause.CANCELLED))
+        driven.owner.ask_stop(stop, Outcome(Cause.RUN_STOPPED))
     assert driven.owner.liveness.deadline() <= now
     driven.owner.wake(now)
     assert "it may run at most once" in driven.fold.ends[0].reason

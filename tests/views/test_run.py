@@ -119,6 +119,16 @@ def test_a_lost_attempt_names_the_node_that_is_gone() -> None:
     assert (event.word, event.hostname) == ("lost", "bob")
 
 
+def test_an_attempt_that_goes_on_after_an_outage_was_not_lost() -> None:
+    view = opened_view()
+    view.apply(batch(DAG, 0, Claimed(OWNER, 1), TaskStarted(0, 1, 1, WORKER)))
+    started_at = view.tasks[0].started_at
+    view.apply(batch(DAG, 1, TaskEnded(0, 1, State.LOST, retry=True), TaskStarted(0, 2, 1, OWNER)))
+    view.apply(batch(DAG, 2, TaskEnded(0, 2, State.LOST, retry=True), TaskStarted(0, 1, 1, WORKER)))
+    assert [event.attempt for event in view.failed_attempts] == [2]
+    assert (view.tasks[0].state, view.tasks[0].started_at) == (State.RUNNING, started_at)
+
+
 def test_a_skipped_task_has_an_event_without_attempt_and_duration() -> None:
     view = opened_view()
     view.apply(dag_log()[0])

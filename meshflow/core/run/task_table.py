@@ -210,6 +210,8 @@ class ChangeKind(Enum):
     SUPERSEDED = auto()
     """The result of an attempt no longer counts. The change has a copy of the task as it was before."""
     REOPENED = auto()
+    RESUMED = auto()
+    """An attempt that was declared lost goes on, because its node is back."""
 
 
 class Change(Struct, gc=False):
@@ -264,6 +266,8 @@ class TaskTable(Struct, frozen=False, kw_only=True):
     _shapes: Sequence[TaskSpec] = ()
     _splits: list[tuple[int, int]] = field(default_factory=list)
     """The first instance and the mapped task of each split with instances, in ascending order."""
+    _lost_starts: dict[tuple[int, int], float | None] = field(default_factory=dict)
+    """When each lost attempt has started, by its task and its number in the log."""
     _outcomes: dict[str, tuple[object, Outcome]] = field(default_factory=dict)
     """Recent outcomes by their text, each with the other fields of its entry. Cached or stopped tasks share them."""
 
@@ -328,6 +332,9 @@ class TaskTable(Struct, frozen=False, kw_only=True):
                 return self._end(entry, at, all_changes)
             case TaskStarted():
                 self._start((entry.task,), entry.attempt, node_name(entry.node), at)
+                if self._lost_starts and (entry.task, entry.attempt) in self._lost_starts:
+                    self.tasks[entry.task].started_at = self._lost_starts.pop((entry.task, entry.attempt))
+                    return self._changes(ChangeKind.RESUMED, (entry.task,))
                 return self._changes(ChangeKind.STARTED, (entry.task,)) if all_changes else ()
             case TasksQueued():
                 self._queue(entry.tasks, at)
@@ -453,6 +460,8 @@ class TaskTable(Struct, frozen=False, kw_only=True):
 
     def _await_retry(self, task: TaskView, entry: TaskEnded, ended_at: float) -> None:
         task.state, task.first_started_at = State.QUEUED, task.first_started_at or task.started_at
+        if entry.state is State.LOST:
+            self._lost_starts[entry.task, entry.attempt] = task.started_at
         if entry.needs:
             task.needs = write_needs(read_needs(entry.needs).declared)
             task.raises += task.outcome.cause is Cause.OUT_OF_MEMORY
