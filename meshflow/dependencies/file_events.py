@@ -85,7 +85,7 @@ def on_removal(recording: Recording, frame: FrameType | None, path: object, fold
 
 def on_missed_removal(recording: Recording, frame: FrameType | None, path: object, folder: object = None) -> None:
     """Note a path that is to be removed, if it is absent here. The project or the client may have it."""
-    is_of_client = states.is_hidden is not None
+    is_of_client = states.has_client_project
     if not (recording.is_in_step or is_of_client) or folder not in (None, -1) or not frames.is_observed(frame):
         return
     absolute = absolute_path(os.fsdecode(path)) if isinstance(path, str | bytes | os.PathLike) else ""

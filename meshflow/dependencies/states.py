@@ -30,6 +30,8 @@ status, access, _read_link = os.stat, os.access, os.readlink
 
 is_hidden: Callable[[str], bool] | None = None
 """Tells the paths that count as absent, because a look at them would fail the task (`ProjectGuard`)."""
+has_client_project = False
+"""Whether the project of the running task is on a client, so that this host may lack any of its paths."""
 hidden_links: frozenset[str] = frozenset()
 """Further such paths, which listings leave out too (`ClientLinks`)."""
 

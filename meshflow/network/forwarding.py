@@ -16,10 +16,6 @@ from typing import NamedTuple
 from meshflow.ids import NodeId
 from meshflow.network.connections import Target
 from meshflow.network.routes import is_node_id
-from meshflow.protocol.member import MAX_GATEWAYS
-
-MAX_HOPS = 2 * MAX_GATEWAYS + 2
-"""From a client of one leaf up to its root, and from another root down."""
 
 _MARK = b"\0pass"
 """No message begins like this, because there is no protocol version 0."""

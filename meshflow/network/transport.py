@@ -34,7 +34,7 @@ from meshflow.network.address import (
 )
 from meshflow.network.connections import SWEEPS, Connections, Target
 from meshflow.network.dealers import GREETING
-from meshflow.network.forwarding import MAX_HOPS, Envelope, Tree, is_envelope, unpack
+from meshflow.network.forwarding import Envelope, Tree, is_envelope, unpack
 from meshflow.network.large_messages import LARGE_BYTES, LargeMessages
 from meshflow.network.limits import TransportSettings
 from meshflow.network.listener import Listener
@@ -53,7 +53,7 @@ from meshflow.network.streams import POLL_S
 from meshflow.network.wakeups import Wakeups
 from meshflow.protocol.client_messages import StoreAnswers, StoreAsk, StoreFailure
 from meshflow.protocol.keyspace_messages import KeyspaceMessage, Piece
-from meshflow.protocol.member import Gateway
+from meshflow.protocol.member import MAX_HOPS, Gateway
 from meshflow.protocol.messages import Gossip, Message, Probe, ProbeAck, ProbeNack, ProbeRequest, Sync
 from meshflow.protocol.outcome_adapter import ANSWERS_TOO_LARGE
 from meshflow.protocol.stream_messages import NO_PORT, Segment, SegmentAck, StreamMessage

@@ -124,8 +124,9 @@ s."""
 
 _SCHEDULE_SCAN = SCHEDULES.all(), POOLS.all()
 
-_ALONE_S = 5.0
-"""After this time, the reason why no node answers is known, because `connect_timeout_s` is over."""
+_ALONE_S = 8.0
+"""After this time, the reason why no node answers is known, because `connect_timeout_s` is over. A node behind a
+firewall has taken a gateway by then."""
 
 
 class NodeLoop:

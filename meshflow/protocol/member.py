@@ -18,6 +18,9 @@ FIRST_BUILD_WITH_GATEWAYS = 11
 MAX_GATEWAYS = 3
 """The most gateways between a member and those that reach each other directly."""
 
+MAX_HOPS = 2 * MAX_GATEWAYS + 2
+"""The most nodes that pass a message on: from a client of one leaf up to its root, and from another root down."""
+
 MANAGEMENT_QUEUES = ("workflow", "dag")
 """The default queues of workflow runs and dag runs."""
 

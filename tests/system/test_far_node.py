@@ -78,6 +78,20 @@ def test_a_task_with_at_most_once_goes_on_after_an_outage(tmp_path):
         assert site.sh("meshflow result").split()[-1] == "gpu"
 
 
+@LONG
+def test_a_survived_outage_is_explained_and_is_no_error(tmp_path):
+    with open_site(tmp_path, only_ssh_open) as site, Line(site.gpu, FAR) as line:
+        (site.desk.home / "flow.py").write_text(FLOW.replace("OPTIONS", ""))
+        site.sh("meshflow up gpu --slots 1 --queues gpu && meshflow submit flow.py")
+        eventually((site.gpu.home / "begun").exists, "the attempt runs")
+        line.set(CUT)
+        eventually(lambda: "node gpu has crashed or cannot be reached" in site.sh("meshflow explain"), "the note")
+        line.set(FAR)
+        (site.gpu.home / "enough").touch()
+        site.sh("timeout 100 meshflow logs --follow")
+        assert "lost" not in site.sh("meshflow logs --errors; meshflow timeline")
+
+
 UPLOADS = """
 import os
 from meshflow import task, workflow

@@ -16,7 +16,7 @@ from meshflow.protocol.links import SlowLink
 from meshflow.protocol.member import Member
 
 ASSUMED_BYTES = 12_000_000
-"""What a job moves if none of its kind has completed."""
+"""What a job moves if none of its kind has completed. For so much, a free slot elsewhere waits a tenth of a second."""
 
 _ASSUMED_BYTES_PER_S = 2.5e6
 """The speed of a far link that no download has measured: 20 Mbit/s."""

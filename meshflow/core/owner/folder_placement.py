@@ -7,6 +7,7 @@ its step. The node then gets no such steps until the host is back, while the nod
 from meshflow.core.dispatch.constraints import Avoided, Constraints
 from meshflow.core.dispatch.dispatch import Dispatcher
 from meshflow.core.dispatch.host_faults import History
+from meshflow.core.dispatch.slow_links import ASSUMED_BYTES
 from meshflow.core.run.dagrun import DagRun
 from meshflow.ids import NO_NODE, NodeId
 from meshflow.protocol.folders import server_of, serving_nodes
@@ -14,9 +15,6 @@ from meshflow.protocol.graph import LOADER
 
 RETURN_DELAY_S = 1.0
 """The delay of a returned step, because the owner may not know yet that the serving host is down."""
-
-_ASSUMED_BYTES = 12_000_000
-"""The size of inputs that no step has measured. For so much, a free slot elsewhere waits a tenth of a second."""
 
 _MAX_PRODUCERS = 4
 
@@ -82,7 +80,7 @@ class FolderPlacement:
         size_bytes = sum(size for _, size in workers)
         if len(producers) <= _MAX_PRODUCERS and len({node for node, _ in workers}) == 1:
             return workers[0][0], size_bytes
-        return self._server_node(), max(size_bytes, _ASSUMED_BYTES)
+        return self._server_node(), max(size_bytes, ASSUMED_BYTES)
 
     def _server_node(self) -> NodeId:
         if self._members is not self._dispatcher.members:

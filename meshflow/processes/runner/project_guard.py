@@ -116,6 +116,7 @@ class ProjectGuard:
         self._event_count = 0
         self._recording = observer.recording
         run_folders.check_outside_input = self._check_input if self.project.is_on_client else None
+        states.has_client_project = self.project.is_on_client
         states.is_hidden = self.stand_in.is_link if self.project.is_on_client else None
         self._is_loading = True
 

@@ -37,7 +37,7 @@ from meshflow.ids import is_calls, workflow_of
 from meshflow.labels import without_colors
 from meshflow.protocol.client_messages import NodeStatus
 from meshflow.protocol.job_adapter import read_needs
-from meshflow.protocol.member import Member, with_fallback_queues
+from meshflow.protocol.member import Member, Status, with_fallback_queues
 from meshflow.protocol.outcomes import Topic
 from meshflow.protocol.records import State
 from meshflow.protocol.resources import pools_of, with_limits
@@ -219,9 +219,21 @@ def with_notes(view: RunView, reason: Reason, reports: Sequence[NodeReport]) -> 
         *notes.sentences(view.task_notes),
         *misfits,
         *(each.text for each in problems if each.code != "failing_node"),
+        *_absent_nodes(view, reason, reports),
     )
     said = (Reason("note", "note:", sentence) for sentence in dict.fromkeys(sentences))
     return replace(reason, because=(*reason.because, *said))
+
+
+def _absent_nodes(view: RunView, reason: Reason, reports: Sequence[NodeReport]) -> list[str]:
+    """Sentences on the dead nodes of the queues on which the run waits without a node."""
+    if all(each.code != "no_node_for_queue" for each in (reason, *reason.because)):
+        return []
+    queues = {task.queue for task in view.tasks if task.state is State.QUEUED}
+    queues.difference_update(*(node.queues for node in nodes_of(reports)))
+    dead = [report.member for report in reports if report.member.status is Status.DEAD]
+    names = [member.name for member in dead if not queues.isdisjoint(member.queues)]
+    return [f"node {name} has crashed or cannot be reached; if it returns, the run goes on there" for name in names]
 
 
 def explain_with_processes(run: "RunHandle", mesh: Mesh, task: str | None) -> Reason:

@@ -13,7 +13,7 @@ from meshflow.core.membership.gateway_choice import Action, Announce, AskNodes, 
 from meshflow.core.node import Node
 from meshflow.ids import NodeId
 from meshflow.protocol.effects import Effect, Send
-from meshflow.protocol.member import MAX_GATEWAYS, Status
+from meshflow.protocol.member import MAX_HOPS, Status
 from meshflow.protocol.messages import Message
 from meshflow.testing.sim.cluster import Cluster
 from meshflow.testing.sim.network import Line
@@ -22,7 +22,6 @@ DISTANCE = "distance"
 """The name on the command line."""
 
 _LINES = (None, Line(0.02, 125e6), Line(0.04, 2.5e6), Line(0.04, 12.5e6), Line(0.3, 12.5e6), Line(0.0, 2.5e6))
-_MAX_HOPS = 2 * MAX_GATEWAYS + 2
 _ASK_S = 0.1
 _TIMEOUT_S = 2.0
 _POLL_S = 0.1
@@ -97,7 +96,7 @@ class Gateways:
         cluster = self._cluster
         hop = self._next_hop(at, to)
         is_open = hop not in self.uplinks or self.uplinks[hop].gateway == at
-        if not is_open or hop_count > _MAX_HOPS:
+        if not is_open or hop_count > MAX_HOPS:
             return
         if (at, hop) == (origin, to):
             cluster.world.transmit(origin, to, message)
