@@ -77,7 +77,7 @@ class Standing:
         member, pulses = event.member, self._runs.pulses
         has_ended = isinstance(event, MemberLeft) or (isinstance(event, MemberDied) and event.has_crashed)
         pulses.note_end(member.id, is_certain=has_ended)
-        if isinstance(event, MemberDied) and (member.via or not has_ended):  # A broken tunnel looks like a crash.
+        if isinstance(event, MemberDied) and _may_have_outage(event):
             self._runs.node_silent(member.id, now)
         self._spared.pop(member.id, None)
         self._grace_until.pop(member.id, None)
@@ -132,3 +132,8 @@ class Standing:
         detours = [pair for pair in detours if not members[pair[0]].is_keeper]
         found += [Hindrance("cut_link", members[peer].name, members[helper].node_name) for peer, helper in detours]
         return (*found, *self._runs.blames.current(now))
+
+
+def _may_have_outage(death: MemberDied) -> bool:
+    """Lines to far nodes often break for a while. A broken tunnel looks like a crash."""
+    return bool(death.member.via) or (death.member.link is not None and not death.has_crashed)

@@ -175,7 +175,7 @@ class Dispatcher:
         self.members: dict[NodeId, Member] = {}
         """The living members."""
         self.silent_since: dict[NodeId, float] = {}
-        """When former members were declared dead, if nothing shows that their processes have ended."""
+        """When far members were declared dead, if nothing shows that their processes have ended."""
         self._has_common_ailment = False
         self._matches: dict[Constraints, Match] = {}
         self._turns: dict[str, int] = {}

@@ -9,8 +9,8 @@ Invariants:
    have killed.
 3. A task whose node does not know of its attempt is UNLOGGED until an append succeeds. Another owner may have
    completed the task while this one was cut off.
-4. An attempt with `at_most_once` stays current for `absent_s` after its node has fallen silent. No other attempt can
-   take its place, so this delays no recovery.
+4. An attempt with `at_most_once` stays current for `absent_s` after its far node has fallen silent. No other attempt
+   can take its place, so this delays no recovery.
 """
 
 import math

@@ -205,7 +205,7 @@ class Owner:
         return 0 if dag is None else dag.placement.job_bytes(job.task, input_bytes)
 
     def node_silent(self, node: NodeId, now: float) -> None:
-        """A member was declared dead, but its process may still run. `node_gone` follows."""
+        """A far member was declared dead, but its process may still run. `node_gone` follows."""
         recent = {each: at for each, at in self.dispatcher.silent_since.items() if at + self._settings.absent_s > now}
         self.dispatcher.silent_since = recent | {node: now}
 
