@@ -162,6 +162,11 @@ class Cluster:
         dags = {run: dag for node in self.alive() for run, dag in self.nodes[node].core.owner.dags.items()}
         return {workflow_of(run) for run, dag in dags.items() if dag._attempts.dying.give_up_at < math.inf}
 
+    def runs_that_await_far_nodes(self) -> set[RunId]:
+        """The workflow runs in which a task with `at_most_once` waits for a node that was declared dead."""
+        dags = {run: dag for node in self.alive() for run, dag in self.nodes[node].core.owner.dags.items()}
+        return {workflow_of(run) for run, dag in dags.items() if any(map(dag.active.has, dag.liveness._awaited_until))}
+
     def status(self, node: NodeId) -> NodeStatus:
         """What a node would tell a client now."""
         return self.nodes[node].core.status_at(self.now)

@@ -8,6 +8,7 @@ from dataclasses import dataclass, fields
 from functools import partial
 
 from meshflow.core.owner import dying_attempts
+from meshflow.core.owner.owner_settings import OwnerSettings
 from meshflow.ids import RunId
 from meshflow.protocol.records import State
 from meshflow.store.base import Store
@@ -161,6 +162,8 @@ class Simulation:
         open_runs = {run for run in cluster.accepted if not cluster.record(run).state.is_final}
         if open_runs and open_runs <= cluster.runs_that_await_cancelled_attempts():
             cluster.run_until_final(dying_attempts.PATIENCE_S)
+        elif open_runs and open_runs <= cluster.runs_that_await_far_nodes():
+            cluster.run_until_final(OwnerSettings().absent_s)
         elif open_runs and open_runs <= cluster.runs_that_hold_values():
             cluster.run_until_final(HELD_VALUE_S)
         self.final_s = cluster.now - healed_at
