@@ -370,3 +370,16 @@ def test_a_call_whose_disk_hangs_goes_to_another_node(function: Function, is_mov
     calling.grant(BOB, 1)
     calling.hear(ANN, Holding((attempt,), 1, 1, stuck=((attempt, NO_DISK),)))
     assert (len(calling.pop(ANN, Cancel)), len(calling.jobs(BOB))) == (is_moved, is_moved)
+
+
+@pytest.mark.parametrize(("ran_s", "is_kept"), [(110.0, True), (5.0, False)])
+def test_the_call_of_a_rejoined_node_replaces_the_next_attempt_if_it_is_ahead(ran_s: float, is_kept: bool) -> None:
+    calling, _, first = out(b"7")
+    ann, bob = (member(node, host=node, disk_groups=(node,)) for node in (ANN, BOB))
+    calling.caller.set_members([bob])
+    calling.grant(BOB, 1, now=100.0)
+    (second,) = [job.attempt for job in calling.jobs(BOB)]
+    calling.caller.set_members([ann, bob])
+    calling.hear(ANN, Holding((first,), 0, 0, running_times=((first, ran_s),)), now=110.0)
+    cancels = calling.pop(ANN, Cancel), calling.pop(BOB, Cancel)
+    assert cancels == (([], [Cancel((second,))]) if is_kept else ([Cancel((first,))], []))

@@ -37,6 +37,20 @@ def test_a_node_behind_nat_works_and_takes_another_gateway_when_its_own_dies():
     assert hidden in {each.node for each in cluster.world.executions}
 
 
+@pytest.mark.parametrize("seed", range(4))
+def test_the_silent_death_of_a_gateway_is_noticed_as_soon_in_a_larger_mesh(seed):
+    cluster = Cluster(seed)
+    for _ in range(16):
+        cluster.add_node()
+    gateways = Gateways(cluster, random.Random(seed))
+    hidden = gateways.add_node(is_reachable=False)
+    cluster.run(10.0)
+    first = gateways.uplinks[hidden].gateway
+    cluster.kill(first, with_host=True)
+    cluster.run(10.0)
+    assert gateways.uplinks[hidden].gateway != first
+
+
 @pytest.mark.parametrize("round_trip_s", [0.04, 0.6])
 def test_a_far_node_needs_no_preset_and_owns_no_runs(round_trip_s):
     cluster = Cluster(1)
@@ -56,7 +70,11 @@ def test_a_far_node_needs_no_preset_and_owns_no_runs(round_trip_s):
 
 @pytest.mark.parametrize(
     "seeds",
-    [range(3), (82, 734, 992), *(pytest.param(range(first, first + 20), marks=LONG) for first in range(0, 100, 20))],
+    [
+        range(3),
+        (82, 734, 917, 992),
+        *(pytest.param(range(first, first + 20), marks=LONG) for first in range(0, 100, 20)),
+    ],
 )
 def test_random_faults(seeds):
     for seed in seeds:

@@ -389,13 +389,22 @@ class Membership:
     def _open_round(self, now: float) -> list[Effect]:
         settings, multiplier = self._settings, self._beliefs.health.multiplier
         self._probe_at = now + settings.probe_interval_s * multiplier
-        target = self._beliefs.rotation.next()
+        target = self._silent_gateway(now) or self._beliefs.rotation.next()
         if target is None or self._has_recent_contact(target, now):
             return []
         factor = max(multiplier * self._patience(), *map(self._link_patience, (self.me, self.members[target])))
         lasts_s, asks_after_s = settings.probe_interval_s * factor, settings.probe_timeout_s * factor
         probe = self._probes.open(target, now, lasts_s, asks_after_s=asks_after_s)
         return [] if probe is None else [self._probe(probe)]
+
+    def _silent_gateway(self, now: float) -> NodeId | None:
+        """If it is dead, no other probe gets an answer, and its turn would come late."""
+        if not self.me.via:
+            return None
+        gateway = self.me.via[0].node
+        since = now - _REACH_ROUNDS * self._settings.probe_interval_s
+        is_silent = self._beliefs.is_living(gateway) and not self._beliefs.has_contact_since(gateway, since)
+        return gateway if is_silent else None
 
     def _link_patience(self, end: Member) -> float:
         """The least factor for the time limits of a probe from or to this member."""
