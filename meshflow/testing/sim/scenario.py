@@ -159,11 +159,11 @@ class Simulation:
             self._gateways.heal()
         healed_at = cluster.now
         cluster.run_until_final(FINAL_S)
+        if cluster.runs_that_await_far_nodes():
+            cluster.run_until_final(OwnerSettings().absent_s)
         open_runs = {run for run in cluster.accepted if not cluster.record(run).state.is_final}
         if open_runs and open_runs <= cluster.runs_that_await_cancelled_attempts():
             cluster.run_until_final(dying_attempts.PATIENCE_S)
-        elif open_runs and open_runs <= cluster.runs_that_await_far_nodes():
-            cluster.run_until_final(OwnerSettings().absent_s)
         elif open_runs and open_runs <= cluster.runs_that_hold_values():
             cluster.run_until_final(HELD_VALUE_S)
         self.final_s = cluster.now - healed_at
