@@ -22,6 +22,7 @@ from meshflow.dependencies.named_files import SCRIPTS, WORD, NamedFiles, is_file
 from meshflow.dependencies.paths import WORKING_FOLDER, CodeVersion, absolute_path, dependency_name
 from meshflow.interpreter import outline as python
 from meshflow.sources import importer
+from meshflow.system.shell_braces import expand_braces
 from meshflow.system.shell_syntax import COMMAND_OPTION, HOLE, Argument, Call, ShellText, Values, expand, outline
 
 SHELLS = ("sh", "bash", "dash", "zsh", "ksh")
@@ -29,6 +30,7 @@ _WRAPPERS = ("exec", "env", "nice", "time", "timeout", "nohup", "xargs", "then",
 """After one of these words and its options, the name of a program follows."""
 _NON_READING = ("cd", "mkdir", "rm", "rmdir", "echo", "printf", "pushd")
 """The content of what these commands name makes no difference."""
+REMOVING = ("rm", "rmdir")
 _IMPLIED = {
     "make": ("Makefile", "makefile", "GNUmakefile"),
     "snakemake": ("Snakefile",),
@@ -186,6 +188,8 @@ class _Reader:
             self._enter(rest[0])
         if name == "tar" and "-C" in rest[:-1]:
             self._enter(rest[rest.index("-C") + 1])
+        if name in REMOVING:
+            self._add_removed([*dropwhile(_is_prefix, arguments)][1:])
         if program in _NON_READING:
             return
         if name == "tee" and "-a" in rest:
@@ -203,6 +207,13 @@ class _Reader:
         for argument in arguments:
             if argument.text is not text and argument.text is not program:
                 self._add_argument(argument)
+
+    def _add_removed(self, arguments: Sequence[Argument]) -> None:
+        """Computed names are left out, because they mostly mean temporary files."""
+        for text, pattern in arguments:
+            if "$_" not in text and not text.startswith("-"):
+                for each in expand_braces(pattern or glob.escape(text), "*"):
+                    self.found.note_removed(each)
 
     def _enter(self, folder: str) -> None:
         if self._script and folder.startswith("$_/.."):  # As in `$(dirname "$0")/..`.

@@ -85,16 +85,17 @@ def on_removal(recording: Recording, frame: FrameType | None, path: object, fold
 
 def on_missed_removal(recording: Recording, frame: FrameType | None, path: object, folder: object = None) -> None:
     """Note a path that is to be removed, if it is absent here. The project or the client may have it."""
-    is_of_client = states.has_client_project
-    if not (recording.is_in_step or is_of_client) or folder not in (None, -1) or not frames.is_observed(frame):
+    if folder not in (None, -1) or not frames.is_observed(frame):
         return
     absolute = absolute_path(os.fsdecode(path)) if isinstance(path, str | bytes | os.PathLike) else ""
     if not absolute or states.status_of(absolute) is not None:
         return
     if WORKING_FOLDER in absolute:
         recording.add_missed_removal(absolute)
-    elif is_of_client and os.path.isabs(os.fsdecode(path)):  # type: ignore[arg-type]
+    elif states.has_client_project and os.path.isabs(os.fsdecode(path)):  # type: ignore[arg-type]
         recording.add(Kind.EXISTS, absolute, dependencies.ABSENT)
+    else:
+        recording.removed.add(glob.escape(absolute))
 
 
 def on_rename(recording: Recording, frame: FrameType | None, source: object, target: object, *folders: object) -> None:

@@ -36,6 +36,7 @@ class FileHistory:
     replaced: set[str] = field(default_factory=set)
     """What it writes or removes before any other use."""
     _looked_for: set[str] = field(default_factory=set)
+    _listed: set[str] = field(default_factory=set)
     _changed: set[str] = field(default_factory=set)
 
     def update(self, other: "FileHistory") -> None:
@@ -48,9 +49,14 @@ class FileHistory:
         """The code tests for this file, or reads it."""
         self._looked_for.add(_identity(path, expression))
 
+    def look_into(self, folder: str) -> None:
+        """The code lists this folder. A name that it then computes there may depend on the old files."""
+        self._listed.add(posixpath.normpath(folder))
+
     def write(self, path: str, expression: str = "") -> None:
         """The code writes this file from its start."""
-        is_update = _identity(path, expression) in self._looked_for
+        folder, name = posixpath.split(posixpath.normpath(path))
+        is_update = _identity(path, expression) in self._looked_for or (UNKNOWN in name and folder in self._listed)
         self._change(self.updated if is_update else self.replaced, path, expression)
 
     def append(self, path: str, expression: str = "") -> None:

@@ -10,10 +10,10 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import dropwhile, pairwise
 
-from meshflow.dependencies import removals
-from meshflow.dependencies.commands import _NON_READING, SHELLS, _is_prefix, _outputs
+from meshflow.dependencies.commands import _NON_READING, REMOVING, SHELLS, _is_prefix, _outputs
 from meshflow.dependencies.file_history import EXTENDS_TABLE, FileHistory
 from meshflow.dependencies.named_files import WORD
+from meshflow.dependencies.removals import Removals
 from meshflow.dependencies.scripts import _COMMENT, _INTERPRETER, SUFFIXES, UNKNOWN, _joined_paths
 from meshflow.dependencies.text_tools import is_text_tool
 from meshflow.system.shell_syntax import HOLE, Argument, ShellText, expand, outline
@@ -272,7 +272,7 @@ class CommandMentions:
         self._own_paths += len(_RESOLVES_OWN_PATH.findall(text.source))
         self._has_subshell |= any(sign in text.source for sign in "(`")
         parsed = outline(text.source)
-        removed = removals.Removals(text) if any(name in text.source for name in removals.PROGRAMS) else None
+        removed = Removals(text) if any(name in text.source for name in REMOVING) else None
         for call in (*parsed.calls, *parsed.loose_calls):
             if removed is not None:
                 self._add_removed(removed.of(call))
@@ -309,7 +309,7 @@ class CommandMentions:
             for word in operands:
                 self._add_written(word)
                 self.found.made_folders.update(self._located(word))
-        if name in removals.PROGRAMS:
+        if name in REMOVING:
             self.found.removed.update(path for word in operands for path in self._located(word))
             for word in operands:
                 self.found.history.remove(self._path_of(word))
@@ -352,6 +352,13 @@ class CommandMentions:
             for path in paths:
                 if UNKNOWN not in path:  # Variables cannot be told apart.
                     self.found.history.look_for(path)
+        elif name in ("cp", "mv"):
+            for path in paths[:-1]:
+                if UNKNOWN not in path:
+                    self.found.history.look_for(path)
+        elif name == "ls":
+            for path in paths:
+                self.found.history.look_into(posixpath.dirname(path) if "*" in path else path)
 
     def _add_started_script(self, program: str, arguments: list[str]) -> None:
         if os.path.basename(program) == "uv" and arguments[:1] == ["run"] and arguments[1:]:

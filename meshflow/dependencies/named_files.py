@@ -105,6 +105,8 @@ class NamedFiles:
     """Paths of which the command shows that it writes them."""
     logs: dict[str, None] = field(default_factory=dict)
     """Files to which it appends."""
+    removed: dict[str, None] = field(default_factory=dict)
+    """Patterns for what it removes."""
     code: dict[str, None] = field(default_factory=dict)
     """Programs, scripts and their modules."""
     programs: dict[str, None] = field(default_factory=dict)
@@ -162,6 +164,11 @@ class NamedFiles:
             elif path not in self.patterns:
                 self.computed[path] = None
             self.patterns[path] = None
+
+    def note_removed(self, pattern: str) -> None:
+        """Add a pattern for what it removes."""
+        for folder in self.folders:
+            self.removed[os.path.normpath(os.path.join(glob.escape(folder), os.path.expanduser(pattern)))] = None
 
     def add_related(self) -> None:
         """Add the files in lists, and those whose names only add suffixes to a path, as those of indexes do."""

@@ -1,6 +1,7 @@
 """What the calls in Python code do to files (`file_history.py`)."""
 
 import ast
+import posixpath
 import re
 from collections.abc import Callable
 
@@ -9,6 +10,7 @@ from meshflow.dependencies.scripts import UNKNOWN
 
 _TESTING = ("exists", "lexists", "isfile", "is_file")
 _REMOVING = ("remove", "unlink")
+_LISTING = ("listdir", "scandir", "iterdir", "glob")
 _OPENING = ("open", "File", "ZipFile", "Dataset", "HDFStore", "ExcelWriter")
 _QUERYING = ("execute", "executescript", "to_sql")
 _OF_PATHS = ("read_text", "read_bytes", "write_text", "write_bytes")
@@ -30,10 +32,18 @@ class FileCalls:
         """A call of the function or method with this name."""
         if name == "connect" and call.args:
             self._database = call.args[0]
+        elif name in _LISTING and (call.args or isinstance(call.func, ast.Attribute)):
+            self._add_listing(name, call)
         elif name in _QUERYING:
             self._add_query(call)
         elif name in (*_TESTING, *_REMOVING, *_OPENING) or name.startswith((*_READING_STARTS, *_WRITING_STARTS)):
             self._add_use(name, call)
+
+    def _add_listing(self, name: str, call: ast.Call) -> None:
+        first = self._value_of(call.args[0]) if call.args else ""
+        self._history.look_into(posixpath.dirname(first) if name == "glob" else first)
+        if isinstance(call.func, ast.Attribute):
+            self._history.look_into(self._value_of(call.func.value))
 
     def _add_query(self, call: ast.Call) -> None:
         for inner in ast.walk(call):

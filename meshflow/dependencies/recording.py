@@ -22,6 +22,7 @@ from meshflow.dependencies import commands, model_parts, states
 from meshflow.dependencies.deferred_paths import DeferredPaths
 from meshflow.dependencies.named_files import NamedFiles, is_file
 from meshflow.dependencies.paths import CodeVersion, absolute_path, dependency_name, with_parents
+from meshflow.dependencies.removed_paths import RemovedPaths
 from meshflow.protocol.dependencies import ABSENT, FILE, FOLDER, POSSIBLE, Dependency, Kind
 from meshflow.system.file_times import is_since, latest_ns
 
@@ -133,7 +134,9 @@ class Recording:
         self.replaced_times_ns: dict[str, int] = {}
         """By name, the modification times that files had before the attempt first wrote them."""
         self._recent: dict[str, None] = {}
-        """What it has looked at although it was made only after its start, by name."""
+        """What it has looked at although it was surely made after its start, by name. A file of the task just before
+        it may be younger than the tolerance of `_is_recent`."""
+        self.removed = RemovedPaths()
         self._initial_states: dict[str, str] = {}
         """The states of the paths that programs may change."""
         self._absolute: dict[str, None] = {}
@@ -177,6 +180,7 @@ class Recording:
             or self._initial_states
             or self._folders
             or self.configured_paths
+            or self.removed
         )
 
     def has_just_read_folder(self, folder: str) -> bool:
@@ -240,7 +244,7 @@ class Recording:
 
     def _mark_if_recent(self, name: str, path: str) -> None:
         found = states.status_of(path)
-        if found is not None and self._is_recent(found) and is_since(found.st_ctime_ns, self.started_ns):
+        if found is not None and self.started_ns < found.st_ctime_ns <= time.time_ns():
             self._recent[name] = None
 
     def add_links(self, paths: Iterable[str]) -> None:
@@ -279,6 +283,8 @@ class Recording:
                 self.events.append(Dependency(Kind.READ, path, states.program_state(path)))
         for path in referenced.logs:
             self.add(Kind.APPENDED, path)
+        for pattern in referenced.removed:
+            self.removed.add(pattern)
         for pattern in referenced.patterns:
             self.watch_matches(pattern)
         for path in filter(dependency_name, referenced.paths):
@@ -398,7 +404,7 @@ class Recording:
         for path in self.scripts:
             found.pop((Kind.READ, path, ""), None)
             found.pop((Kind.EXISTS, path), None)
-        return _limit_size(self._with_effects([*found.values()], code), code)
+        return _limit_size([*self._with_effects([*found.values()], code), *self.removed.dependencies()], code)
 
     def start_write_count(self) -> None:
         """From now on, compiled code or programs may write files."""

@@ -10,21 +10,19 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import dropwhile, islice, product
 
-from meshflow.dependencies.commands import _is_prefix
+from meshflow.dependencies.commands import REMOVING, _is_prefix
 from meshflow.dependencies.scripts import UNKNOWN
+from meshflow.system.shell_braces import expand_braces
 from meshflow.system.shell_syntax import Argument, Call, Role, ShellText, Word, expand
 
-PROGRAMS = ("rm", "rmdir")
-
 _MAX_VARIANTS = 200
-"""For one word. Beyond this, its variables and braces are unknown."""
+"""For one word. Beyond this, its variables are unknown."""
 
 _OUTSIDE = "/"
 _GIVEN = {"TMPDIR": [_OUTSIDE], "HOME": [_OUTSIDE], "PWD": ["."]}
 _DECLARING = ("export", "local", "readonly", "declare")
 _ASSIGNMENT = re.compile(r"(\w+)(\+?)=(.*)", re.DOTALL)
 _TEMPORARY = re.compile(r"""\w+="?(?:\$\(|`)mktemp\b""")
-_BRACES = re.compile(r"\{([^{}]*(?:,|\.\.)[^{}]*)\}")
 
 _Variables = Mapping[str, Sequence[str]]
 
@@ -42,10 +40,10 @@ class Removals:
         program = os.path.basename("".join(_texts(words[0], self._text, {}))) if words else ""
         for name, values in _assigned(call, program, self._text, self._variables):
             self._variables[name] += values
-        if program not in PROGRAMS:
+        if program not in REMOVING:
             return []
         operands = [each for word in words[1:] for each in _texts(word, self._text, self._variables)]
-        return [path for each in operands if not each.startswith("-") for path in _expand_braces(each)]
+        return [path for each in operands if not each.startswith("-") for path in expand_braces(each, f"{UNKNOWN}*")]
 
 
 def _without_prefixes(words: Sequence[Word], text: ShellText) -> list[Word]:
@@ -79,19 +77,3 @@ def _texts(word: Word, text: ShellText, variables: _Variables) -> list[str]:
     environments = [dict(zip(known, each, strict=True)) for each in choices] if len(choices) <= _MAX_VARIANTS else [{}]
     arguments = (each for environment in environments for each in expand(word, text.values, environment))
     return [*dict.fromkeys(each.text.replace("$_", UNKNOWN) for each in arguments)]
-
-
-def _expand_braces(word: str) -> list[str]:
-    """A range, such as `{1..9}`, becomes a wildcard."""
-    variants = [word]
-    expanded = []
-    while variants:
-        variant = variants.pop()
-        braces = _BRACES.search(variant)
-        if braces is None:
-            expanded.append(variant)
-            continue
-        is_list = "," in braces[1] and len(expanded) < _MAX_VARIANTS
-        parts = braces[1].split(",") if is_list else [f"{UNKNOWN}*"]
-        variants += [variant[: braces.start()] + part + variant[braces.end() :] for part in parts]
-    return expanded

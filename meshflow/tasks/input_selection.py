@@ -137,7 +137,7 @@ class InputSelector:
         resolving = [use for use in uses if use.mentions.resolves_links and use.step._project_outputs is not None]
         warn_of_copied_links({use.step.name: _copied_files(use) for use in resolving}, top)
         removing = [use for use in uses if use.mentions.removed and use.step._project_outputs is not None]
-        warn_of_ignored_removals(map(_removals_of, removing), top, self._outputs.__contains__)
+        warn_of_ignored_removals(map(_removals_of, removing), top, [*self._outputs])
 
     def _use_of(self, step: "Step", arguments: Mapping[str, object]) -> _Use:
         values = step._known_values(arguments)

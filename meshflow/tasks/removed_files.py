@@ -6,14 +6,17 @@ import os
 import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from fnmatch import fnmatchcase
+from functools import cache
+from itertools import chain
 from typing import NamedTuple
 
 from meshflow.dependencies.scripts import UNKNOWN
 from meshflow.volumes.keys import is_scratch
-from meshflow.volumes.patterns import Pattern
+from meshflow.volumes.patterns import Pattern, with_prefix
 
 _log = logging.getLogger(__name__)
 
+_WILDCARD = re.compile(r"[*?[]")
 _COMPUTED_PARTS = re.compile(rf"(?:{UNKNOWN}|\*)+")
 
 
@@ -28,9 +31,15 @@ class StepRemovals(NamedTuple):
     scratch: Sequence[str]
 
 
-def warn_of_ignored_removals(steps: Iterable[StepRemovals], project: str, is_output: Callable[[str], bool]) -> None:
-    """`is_output` tells whether any step has this output."""
-    found = {each.step: path for each in steps if (path := _first_ignored(each, project, is_output))}
+def warn_of_ignored_removals(steps: Iterable[StepRemovals], project: str, outputs: Sequence[str]) -> None:
+    """`outputs` are the sorted texts for `Pattern` of all steps. Their files need not exist before the run."""
+
+    @cache
+    def outputs_matching(path: str) -> list[str]:
+        candidates = with_prefix(outputs, _WILDCARD.split(path)[0])
+        return [text for text in candidates if text.count("/") == path.count("/") and fnmatchcase(text, path)]
+
+    found = {each.step: path for each in steps if (path := _first_ignored(each, project, outputs_matching))}
     if not found:
         return
     step = min(found)
@@ -49,7 +58,7 @@ def warn_of_ignored_removals(steps: Iterable[StepRemovals], project: str, is_out
         )
 
 
-def _first_ignored(removals: StepRemovals, project: str, is_output: Callable[[str], bool]) -> str:
+def _first_ignored(removals: StepRemovals, project: str, outputs_matching: Callable[[str], list[str]]) -> str:
     """A path that means a file which the project keeps; empty: there is none."""
     outputs = [*map(Pattern, removals.outputs)]
 
@@ -59,7 +68,7 @@ def _first_ignored(removals: StepRemovals, project: str, is_output: Callable[[st
     for path in sorted(removals.paths, key=lambda path: (UNKNOWN in path, path)):
         if is_own(path) or _is_left_out(path, removals.scratch):
             continue
-        if is_output(path) or not all(map(is_own, _files_matching(_widened(path), project))):
+        if not all(map(is_own, chain(outputs_matching(path), _files_matching(_widened(path), project)))):
             return path
     return ""
 

@@ -143,7 +143,14 @@ class StagedStep(CallableStep):
         declared = {*inputs, *outputs}
         paths = [path for path in values.paths(wanted.templates, inputs) if path not in declared]
         storage = staging.storage if paths or wanted.needs_volume else None
-        return ImplicitInputs(self.name, wanted, storage, inputs, outputs, scripts, paths)
+        found = ImplicitInputs(self.name, wanted, storage, inputs, outputs, scripts, paths)
+        if not self._is_row:
+            found.withhold_other_matches(inputs)
+        return found
+
+    @property
+    def _is_row(self) -> bool:
+        return "[" in self.name
 
     def _take_scripts(self, scripts: tuple[str, int, tuple[str, ...]], folder: str) -> None:
         """Called at the submission, during which the scripts are in `folder`."""
@@ -346,9 +353,8 @@ class StagedStep(CallableStep):
         inputs = tuple(name.text for name in self._inputs if not name.is_one_placeholder)
         scratch = tuple(pattern for pattern in self._scratch if pattern != "*")
         staging = self._staging_of(ProjectStaging, data, optional)
-        staging.step = StepInProject(
-            store._run, self.name.partition("[")[0], self._project_outputs or (), inputs, scratch
-        )
+        name = self.name.partition("[")[0]
+        staging.step = StepInProject(store._run, name, self._project_outputs or (), inputs, scratch, self._is_row)
         staging.start_tree = self._start_tree
         staging.folder_name = self._folder_name
         return staging

@@ -13,6 +13,7 @@ from collections.abc import Collection, Sequence
 from functools import cached_property
 from typing import NamedTuple
 
+from meshflow.dependencies.scripts import SUFFIXES
 from meshflow.dependencies.states import status_of
 from meshflow.protocol.dependencies import Kind
 from meshflow.volumes import listed_files
@@ -137,6 +138,16 @@ class ImplicitInputs:
         self._add_values(values)
         self.withheld.difference_update(self.keys, scripts, inputs)
         self.keys = [key for key in dict.fromkeys(self.keys) if key not in scripts]
+
+    def withhold_other_matches(self, inputs: Collection[str]) -> None:
+        """Invariant 4, for the listings of its `inputs`. The submission knows neither values nor outputs. This is not
+        for the rows of a map, each of which would list the files of all."""
+        for pattern in self._listings:
+            if pattern.text in self._wanted.required and pattern.top and any(map(pattern.covers, inputs)):
+                is_folder = is_tree(pattern.text)
+                found = self._storage.keys_below(pattern.literals[0]) if is_folder else pattern.search(self._storage)
+                others = [key for key in found if not self._is_declared(key) and not key.endswith(SUFFIXES)]
+                self.withheld.update(others[:MAX_FILES])
 
     @property
     def folders_of_absent_files(self) -> set[str]:

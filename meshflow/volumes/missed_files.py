@@ -73,6 +73,7 @@ class MissedFiles:
 
     def __init__(self, step: StepInProject, storage: Storage, top: str, files: AttemptFiles) -> None:
         self._scratch = step.scratch
+        self._is_row = step.is_row
         self._storage = storage
         self._names = ProjectNames(step, storage)
         self._top = top
@@ -203,7 +204,11 @@ class MissedFiles:
     def _unlisted(self) -> set[str]:
         trees = self._listed.intersection(self._files.partial_trees).difference(self._supplied_trees)
         keys = {key for tree in trees for key in self._names.watched_in(tree).keys}
-        return self._still_missing({key for key in keys if not self._names.is_of_rows(key)})
+        unlisted = {key for key in keys if not self._names.is_of_rows(key)}
+        if trees and not self._is_row:  # The outputs of other steps count too, in the folders of its inputs.
+            of_inputs = {tree for key in self._keys_of(self._files.inputs) for tree in trees_of(key)}
+            unlisted.update(key for tree in trees & of_inputs for key in self._names.keys_in(tree))
+        return self._still_missing(unlisted)
 
     def _of_project(self, keys: Iterable[str]) -> Iterator[str]:
         for key in keys:

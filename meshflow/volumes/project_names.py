@@ -27,6 +27,7 @@ class StepInProject(NamedTuple):
     inputs: tuple[str, ...]
     """Its own, for any row."""
     scratch: tuple[str, ...]
+    is_row: bool = False
 
 
 class Watched(NamedTuple):

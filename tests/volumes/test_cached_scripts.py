@@ -9,7 +9,8 @@ import pytest
 
 import meshflow
 from meshflow.dependencies.path_words import words_of
-from meshflow.dependencies.recording import ScriptUse
+from meshflow.dependencies.paths import CodeVersion
+from meshflow.dependencies.recording import Recording, ScriptUse
 from tests.skips import needs, needs_program
 from tests.volumes.pipelines import ran
 from tests.volumes.test_implicit_inputs import notes, outputs, run
@@ -479,3 +480,57 @@ def test_a_file_that_the_source_of_a_compiled_program_names_is_named(client, top
     completed(run(client, top, cached("cc -o sim sim.c && ./sim > out/o")))
     write(top.parent, {"shared/gain": "2"})
     assert f"{top.parent}/shared/gain {MAY_READ}" in notes(run(client, top))
+
+
+@pytest.mark.parametrize(
+    "consumer",
+    [
+        ["b = ShellTask('b', 'sort mid.txt > result.txt && rm mid.txt', cache=True)"],
+        ["b = ShellTask('b', 'mv mid.txt result.txt', cache=True)"],
+        [
+            "@task(cache=True)",
+            "def b(_):",
+            "    Path('result.txt').write_text(Path('mid.txt').read_text())",
+            "    Path('mid.txt').unlink()",
+        ],
+    ],
+    ids=["rm", "mv", "function"],
+)
+def test_a_task_that_consumes_a_file_of_the_task_just_before_it_follows_that_file(client, top, consumer):
+    maker = "a = ShellTask('a', 'cat in/a.txt > mid.txt', inputs=['in/a.txt'], outputs=['mid.txt'])"
+    for text in ("1\n", "2\n", "3\n", "4\n"):
+        write(top, {"in/a.txt": text})
+        completed(run(client, top, maker, *consumer, "b(a())"))
+        assert (top / "result.txt").read_text() == text
+        assert not (top / "mid.txt").exists()
+
+
+def test_a_file_from_just_before_an_attempt_is_not_its_own(top):
+    write(top, {"mid.txt": "x"})
+    recording = Recording()
+    recording.started_ns = (top / "mid.txt").stat().st_ctime_ns + 1
+    recording.watch_file(str(top / "mid.txt"))
+    (top / "mid.txt").unlink()
+    found = recording.dependencies(recording.events, CodeVersion.active(), lambda: False)
+    assert [(each.name, each.state) for each in found] == [(str(top / "mid.txt"), "")]
+
+
+@pytest.mark.parametrize(
+    "tidy",
+    [
+        [cached("rm -f work/*.tmp")],
+        [cached("rm -f work/*.{bak,tmp}")],
+        [cached("rm -rf work")],
+        [cached("cd work && rm -f a.tmp")],
+        ["@task(cache=True)", "def s():", "    Path('work/a.tmp').unlink(missing_ok=True)", "s()"],
+    ],
+    ids=["pattern", "braces", "folder", "name", "function"],
+)
+def test_a_cached_task_removes_a_file_again_when_it_is_back(client, top, tidy):
+    write(top, {"work/other": ""})
+    completed(run(client, top, *tidy))
+    assert not ran(completed(run(client, top)))
+    for _ in range(2):
+        write(top, {"work/a.tmp": ""})
+        completed(run(client, top))
+        assert not (top / "work/a.tmp").exists()

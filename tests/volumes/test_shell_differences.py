@@ -93,6 +93,8 @@ UPDATE = (
         ("$python update.py $o", True),
         ("rm -f $o && $python update.py $o", False),
         ("[ -f $o ] || echo 1 > $o", True),
+        ("cp $o backup 2>/dev/null || true; echo 1 > $o", True),
+        ("echo 1 > $o; cp $o backup", False),
         ('echo 1 > $o && echo done >> "$$NO_LOG" || true', False),
     ],
 )
@@ -227,7 +229,8 @@ def test_a_step_that_resolves_the_copy_of_a_link_is_told(top, caplog, command, o
         ("rm -rf in; mkdir in", "", "in"),
         ("rm -rf in; mkdir in", "scratch=['in/']", ""),
         ("rm -rf work; mkdir work", "", ""),
-        ("rm -f $o out/*", "", ""),
+        ("rm -f $o out/c*", "", ""),
+        ("rm -f out/f*", "", "out/f*"),
     ],
 )
 def test_a_step_that_removes_a_file_of_the_project_is_told(top, caplog, command, options, told):
@@ -534,3 +537,37 @@ def test_a_step_on_another_volume_is_told_of_the_data_beside_its_script(client, 
     (tmp_path / "lab").mkdir()
     volume = f"volume=__import__('meshflow').Volume('lab', '{tmp_path}/lab')"
     assert "tools/a.gain" in notes(run(client, top, step("gain", "$python tools/gain.py a", volume)))
+
+
+@pytest.mark.parametrize(
+    ("command", "is_told"),
+    [
+        ("n=$$(ls res | wc -l); echo new > res/run$$((n+1)).txt", True),
+        ("$python number.py", True),
+        ("n=1; echo new > res/run$$n.txt; ls res", False),
+    ],
+)
+def test_a_step_that_numbers_its_outputs_by_a_listing_is_told_that_they_start_empty(client, top, command, is_told):
+    code = "import os\nn = len(os.listdir('res')) + 1\nopen(f'res/run{n}.txt', 'w').write('new')"
+    write(top, {"res/run1.txt": "old", "number.py": code})
+    done = run(client, top, f"ShellTask('s', {command!r}, outputs=['res/'])()")
+    assert ("start empty: s (res/run1.txt)" in notes(done)) is is_told
+
+
+@pytest.mark.parametrize(
+    ("command", "inputs", "is_told"),
+    [
+        ("cat r/*.txt", ["r/1.txt"], True),
+        ("tar cf - r", ["r/1.txt"], True),
+        ("$python -c 'import os; print(os.listdir(\"r\"))'", ["r/1.txt"], True),
+        ("cat r/*.txt", ["r/1.txt", "r/2.txt"], False),
+        ("cat r/1*", ["r/1.txt"], False),
+        ("cat r/1.txt", ["r/1.txt"], False),
+    ],
+)
+def test_a_listing_that_lacks_an_output_of_an_earlier_step_is_told(client, top, command, inputs, is_told):
+    lines = (
+        "a = ShellTask('a', 'echo 1 > r/1.txt; echo 2 > r/2.txt', outputs=['r/1.txt', 'r/2.txt'])",
+        f"ShellTask('b', {command + ' > all'!r}, inputs={inputs}, outputs=['all'])(a())",
+    )
+    assert ("the project has: b (r/2.txt)" in notes(run(client, top, *lines))) is is_told
