@@ -153,19 +153,27 @@ class Simulation:
         self.faults = Faults(cluster, self.faults.profile, self._rng)
         self.faults.run()
 
+    def _allow_for_waits(self) -> None:
+        """Each kind of deliberate wait adds its time once, if every open run is in one."""
+        cluster = self.cluster
+        allowances = {
+            cluster.runs_that_await_far_nodes: OwnerSettings().absent_s,
+            cluster.runs_that_await_cancelled_attempts: dying_attempts.PATIENCE_S,
+            cluster.runs_that_hold_values: HELD_VALUE_S,
+        }
+        while open_runs := {run for run in cluster.accepted if not cluster.record(run).state.is_final}:
+            waiting = {kind: runs for kind in allowances if (runs := kind() & open_runs)}
+            if open_runs.difference(*waiting.values()):
+                return
+            cluster.run_until_final(max(allowances.pop(kind) for kind in waiting))
+
     def _settle(self) -> None:
         cluster = self.cluster
         if self._gateways is not None:
             self._gateways.heal()
         healed_at = cluster.now
         cluster.run_until_final(FINAL_S)
-        if cluster.runs_that_await_far_nodes():
-            cluster.run_until_final(OwnerSettings().absent_s)
-        open_runs = {run for run in cluster.accepted if not cluster.record(run).state.is_final}
-        if open_runs and open_runs <= cluster.runs_that_await_cancelled_attempts():
-            cluster.run_until_final(dying_attempts.PATIENCE_S)
-        elif open_runs and open_runs <= cluster.runs_that_hold_values():
-            cluster.run_until_final(HELD_VALUE_S)
+        self._allow_for_waits()
         self.final_s = cluster.now - healed_at
         check_all(cluster)
         cluster.run(VIEWS_S - self.final_s, lambda: are_views_equal(cluster))
