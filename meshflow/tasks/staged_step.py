@@ -144,8 +144,11 @@ class StagedStep(CallableStep):
         paths = [path for path in values.paths(wanted.templates, inputs) if path not in declared]
         storage = staging.storage if paths or wanted.needs_volume else None
         found = ImplicitInputs(self.name, wanted, storage, inputs, outputs, scripts, paths)
-        if not self._is_row:
-            found.withhold_other_matches(inputs)
+        searched = [] if self._is_row else [each for each in map(Pattern, wanted.required) if each.top]
+        if not self._is_row or self.name.endswith("[0]"):  # If each row listed a folder, the cost would be quadratic.
+            searched += values.patterns(wanted.templates)
+        if searched:
+            found.withhold_other_matches(staging.storage, searched, inputs)
         return found
 
     @property

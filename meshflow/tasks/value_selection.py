@@ -1,6 +1,7 @@
 """At a submission: how the code of a step uses the values that only the run has (`volumes/path_values.py`).
 
-The code is read once more, with a mark in place of each value. A path that starts with a mark becomes a template.
+The code is read once more, with a mark in place of each value. A path that starts with a mark becomes a template, and
+so does a pattern that has one.
 """
 
 import glob
@@ -89,7 +90,7 @@ def continued_outputs(
 
 
 def _templates(paths: Iterable[str], names: Sequence[str]) -> tuple[str, ...]:
-    marked = filter(_MARKED.match, paths)
+    marked = (path for path in paths if _MARKED.match(path) or ("*" in path and _MARKED.search(path)))
     return tuple(sorted(_MARKED.sub(lambda mark: f"${{{names[int(mark[1])]}}}", path) for path in marked))
 
 

@@ -9,7 +9,7 @@ Invariants:
 
 import posixpath
 import re
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from functools import cached_property
 from typing import NamedTuple
 
@@ -55,7 +55,7 @@ class Wanted(NamedTuple):
     also_listed: tuple[str, ...] = ()
     """The other files in these lists, which its code names or other steps declare."""
     templates: tuple[str, ...] = ()
-    """The paths that start with a value of the run, as texts for `Pattern`."""
+    """The paths that start with a value of the run, and the patterns that have one, as texts for `Pattern`."""
     columns: tuple[str, ...] = ()
     """The keys and attributes that it may take from such values."""
     for_rows: tuple[str, ...] = ()
@@ -139,15 +139,13 @@ class ImplicitInputs:
         self.withheld.difference_update(self.keys, scripts, inputs)
         self.keys = [key for key in dict.fromkeys(self.keys) if key not in scripts]
 
-    def withhold_other_matches(self, inputs: Collection[str]) -> None:
-        """Invariant 4, for the listings of its `inputs`. The submission knows neither values nor outputs. This is not
-        for the rows of a map, each of which would list the files of all."""
-        for pattern in self._listings:
-            if pattern.text in self._wanted.required and pattern.top and any(map(pattern.covers, inputs)):
-                is_folder = is_tree(pattern.text)
-                found = self._storage.keys_below(pattern.literals[0]) if is_folder else pattern.search(self._storage)
+    def withhold_other_matches(self, storage: Storage, patterns: Iterable[Pattern], inputs: Collection[str]) -> None:
+        """Invariant 4, for the patterns that match `inputs`. The submission knows neither values nor outputs."""
+        for pattern in patterns:
+            if any(map(pattern.covers, inputs)):
+                found = storage.keys_below(pattern.literals[0]) if is_tree(pattern.text) else pattern.search(storage)
                 others = [key for key in found if not self._is_declared(key) and not key.endswith(SUFFIXES)]
-                self.withheld.update(others[:MAX_FILES])
+                self.withheld.update([key for key in others if key not in self.keys][:MAX_FILES])
 
     @property
     def folders_of_absent_files(self) -> set[str]:

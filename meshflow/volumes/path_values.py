@@ -7,7 +7,7 @@ from pathlib import PurePath
 
 from meshflow.volumes import listed_files
 from meshflow.volumes.keys import RESERVED, is_outside, is_tree
-from meshflow.volumes.patterns import Pattern
+from meshflow.volumes.patterns import Pattern, escape
 
 _MAX_DEPTH = 4
 _MAX_PATH_BYTES = 250
@@ -38,7 +38,7 @@ class PathValues:
         if not templates:
             return found
         words = {each for name in self._in_file_names for each in self._values(name) if _is_word(each)}
-        for template in map(Pattern, templates):
+        for template in (Pattern(text) for text in templates if text.startswith("$")):
             first, *others = template.wildcards
             parts = [[*self._values(name)] if name else ["*"] for name in others]
             if any(len(each) != 1 for each in parts):
@@ -50,6 +50,16 @@ class PathValues:
             own = {*paths}.intersection(inputs)
             found += listed_files.of_other_kinds(paths, own)
         return [*dict.fromkeys(found)]
+
+    def patterns(self, templates: Sequence[str]) -> Iterator[Pattern]:
+        """What the code searches with these values."""
+        for template in (Pattern(text) for text in templates if "*" in text):
+            parts = [
+                [escape(str(each)) for each in self._values(name)] if name else ["*"] for name in template.wildcards
+            ]
+            if all(len(each) == 1 for each in parts):
+                texts = zip([[""], *parts], map(escape, template.literals), strict=True)
+                yield Pattern("".join(part + literal for (part,), literal in texts))
 
     def _may_be_path(self, value: str | PurePath, of_row: Collection[object]) -> bool:
         return not _is_word(value) or (self._has_word_paths and value not in of_row)

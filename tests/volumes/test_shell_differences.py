@@ -571,3 +571,16 @@ def test_a_listing_that_lacks_an_output_of_an_earlier_step_is_told(client, top, 
         f"ShellTask('b', {command + ' > all'!r}, inputs={inputs}, outputs=['all'])(a())",
     )
     assert ("the project has: b (r/2.txt)" in notes(run(client, top, *lines))) is is_told
+
+
+@pytest.mark.parametrize("folder", ["res/", ""])
+@pytest.mark.parametrize(("ending", "is_told"), [(".*", True), ("*.txt", False)])
+def test_a_row_that_searches_for_its_files_is_told_of_those_that_it_lacks(client, top, folder, ending, is_told):
+    write(top, {"in/b.txt": ""})
+    stem = f"{folder}$s"
+    lines = (
+        f"a = ShellTask('a', 'echo > $o; echo > $n', outputs={{'o': '{stem}.txt', 'n': '{stem}.n'}})",
+        f"b = ShellTask('b', 'cat {stem}{ending} > out/$s', inputs=['$o'], outputs=['out/$s'])",
+        "b.map(a.map(__import__('meshflow').find_files('in/$s.txt')))",
+    )
+    assert (f"the project has: b ({folder}a.n)" in notes(run(client, top, *lines))) is is_told
