@@ -7,10 +7,10 @@ from meshflow.core.worker.running_times import RunningTimes
 from meshflow.protocol.effects import Emit, Send
 from meshflow.protocol.events import ResultDiscarded
 from meshflow.protocol.jobs import TaskJob
-from meshflow.protocol.messages import COMPLETED_S, Cancel
+from meshflow.protocol.messages import COMPLETED_S, Cancel, Returned
 from meshflow.protocol.outcome_adapter import read_outcome
 from meshflow.protocol.outcomes import Cause, Outcome, Topic
-from meshflow.protocol.records import RunEnded, State, Stop
+from meshflow.protocol.records import Noted, RunEnded, State, Stop, Value
 from meshflow.system.shared_disks import has_exports, has_network_disk
 from tests.core.builders import ANN, BOB, ME, attempt, dag, finished, member, task
 from tests.core.driven import DrivenDag
@@ -93,7 +93,7 @@ def silent_with_only_attempt():
     driven.hand_out(0)
     driven.write()
     driven.dispatcher.set_members([member(ME), member(BOB)])
-    driven.dispatcher.silent_since[ANN] = 100.0
+    driven.dispatcher.absences.note_silent(ANN, 100.0, 30.0)
     assert driven.owner.liveness.node_gone(ANN) == []
     return driven
 
@@ -101,7 +101,7 @@ def silent_with_only_attempt():
 def test_a_task_that_cannot_repeat_waits_for_its_silent_node():
     driven = silent_with_only_attempt()
     driven.owner.wake(125.0)
-    del driven.dispatcher.silent_since[ANN]
+    driven.dispatcher.absences.note_joined(ANN, 126.0)
     driven.owner.liveness.node_back(ANN, 126.0)
     driven.owner.wake(200.0)
     driven.report(finished(attempt(0)))
@@ -116,6 +116,44 @@ def test_it_is_lost_if_the_node_stays_away_or_the_run_is_cancelled(stop, now):
     assert driven.owner.liveness.deadline() <= now
     driven.owner.wake(now)
     assert "it may run at most once" in driven.fold.ends[0].reason
+
+
+def with_value_on_ann(names="a b", edges="a>b"):
+    driven = DrivenDag(dag(names, edges, task("a", queue="gpu")))
+    driven.dispatcher.set_members([member(ME), member(ANN, queues=("gpu",)), member(BOB)])
+    driven.begin()
+    driven.hand_out(0)
+    driven.report(finished(attempt(0), value=Value(b"", "model", 100_000, ANN)))
+    driven.hand_out(*range(1, len(names.split())), to=BOB)
+    return driven
+
+
+def is_recomputed(driven, now, first=1):
+    """BOB has not got the value."""
+    driven.report(Returned(attempt(1), lacks=("model",)), by=BOB, first=first, now=now)
+    return driven.fold.states[0] is not State.COMPLETED
+
+
+@pytest.mark.parametrize(("now", "expected"), [(101.0, False), (106.0, True)])
+def test_a_value_is_not_lost_while_its_reader_may_not_know_that_its_node_is_back(now, expected):
+    driven = with_value_on_ann()
+    driven.dispatcher.absences.note_joined(ANN, 100.0)
+    assert is_recomputed(driven, now) is expected
+
+
+@pytest.mark.parametrize(("queue", "now", "expected"), [("task", 110, False), ("task", 131, True), ("gpu", 110, True)])
+def test_a_value_on_a_silent_far_node_is_awaited_if_no_other_node_could_make_it(queue, now, expected):
+    driven = with_value_on_ann()
+    driven.dispatcher.set_members([member(ME), member(BOB, queues=("task", queue))])
+    driven.dispatcher.absences.note_silent(ANN, 100.0, 30.0)
+    assert is_recomputed(driven, now) is expected
+
+
+@pytest.mark.parametrize(("names", "edges", "topics"), [("a b", "a>b", []), ("a b c", "a>b a>c", [Topic.RECOMPUTED])])
+def test_the_run_tells_of_a_recomputed_value_that_another_task_has_read(names, edges, topics):
+    driven = with_value_on_ann(names, edges)
+    assert is_recomputed(driven, 100.0)
+    assert [entry.note.topic for entry in driven.write().entries if isinstance(entry, Noted) and entry.note] == topics
 
 
 def test_stops_of_a_node_are_no_running_time():

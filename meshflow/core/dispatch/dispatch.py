@@ -27,6 +27,7 @@ from collections import Counter
 from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from typing import Protocol
 
+from meshflow.core.dispatch.absences import Absences
 from meshflow.core.dispatch.constraints import Constraints, Match, match
 from meshflow.core.dispatch.fair_share import FairShare
 from meshflow.core.dispatch.needs_queue import NeedsQueue, Order
@@ -174,8 +175,7 @@ class Dispatcher:
         """The queues and runs whose jobs have come or gone since the last `upcoming`."""
         self.members: dict[NodeId, Member] = {}
         """The living members."""
-        self.silent_since: dict[NodeId, float] = {}
-        """When far members were declared dead, if nothing shows that their processes have ended."""
+        self.absences = Absences()
         self._has_common_ailment = False
         self._matches: dict[Constraints, Match] = {}
         self._turns: dict[str, int] = {}

@@ -6,7 +6,7 @@ Invariants:
    attempt.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from typing import NamedTuple
 
 from meshflow.core.owner.dying_attempts import DyingAttempts
@@ -121,12 +121,20 @@ class Attempts:
         return effects
 
     def recompute(self, tasks: tuple[int, ...]) -> None:
-        """These tasks have lost their results. Where tasks call tasks, users rely on finished tasks not to repeat."""
+        """These tasks have lost their results. Where tasks call tasks, users rely on finished tasks not to repeat.
+        And a task that has read the first result may have got another value than the later readers will."""
         fold = self._fold
+        again = {*tasks}
+        told = [task for task in tasks if fold.calls.callers or self._has_reader(task, again)]
         self._scheduler.record(ValuesLost(tasks))
-        for mapped in dict.fromkeys(map(fold.mapped_of, tasks)) if fold.calls.callers else ():
+        for mapped in dict.fromkeys(map(fold.mapped_of, told)):
             name = fold.tasks.names[mapped]
             self._scheduler.record(as_noted(Note(Topic.RECOMPUTED, repr(name), name)))
+
+    def _has_reader(self, task: int, without: Container[int]) -> bool:
+        fold = self._fold
+        others = (each for each in fold.consumers(task) if each not in without)
+        return any(each in fold.started_on or fold.states[each] is State.COMPLETED for each in others)
 
     def log_end(self, end: TaskEnded) -> list[Effect]:
         """As `end`, but the caller must reschedule the task."""

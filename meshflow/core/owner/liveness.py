@@ -161,8 +161,8 @@ class Liveness:
         self.absent.gone(node)
         self._attempts.dying.node_gone(node)
         attempts = self._active.at(node)
-        if (silent_since := self._dispatcher.silent_since.get(node)) is not None:  # invariant 4
-            self._awaited_until[node] = silent_since + self._settings.absent_s
+        if (until := self._dispatcher.absences.awaited_until(node)) > -math.inf:  # invariant 4
+            self._awaited_until[node] = until
             attempts = tuple(each for each in attempts if not self._fold.tasks.shapes[each[0]].at_most_once)
         return self._lose_with_node(node, attempts)
 

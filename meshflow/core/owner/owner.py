@@ -206,12 +206,12 @@ class Owner:
 
     def node_silent(self, node: NodeId, now: float) -> None:
         """A far member was declared dead, but its process may still run. `node_gone` follows."""
-        recent = {each: at for each, at in self.dispatcher.silent_since.items() if at + self._settings.absent_s > now}
-        self.dispatcher.silent_since = recent | {node: now}
+        self.dispatcher.absences.note_silent(node, now, self._settings.absent_s)
 
     def node_gone(self, node: NodeId, now: float, guest: Member | None = None) -> list[Effect]:
         """A member is dead or has left. Its attempts here are lost, and this node looks for its runs at once. `guest`
         is its record if it was a guest, and has left in order."""
+        self.dispatcher.absences.note_gone(node)
         effects: list[Effect] = []
         for run, dag in self._dags.items():
             self._agenda.touch(run)
@@ -241,7 +241,7 @@ class Owner:
 
     def node_joined(self, node: NodeId, now: float) -> None:
         """A node is a member. It may be one that was declared dead."""
-        self.dispatcher.silent_since.pop(node, None)
+        self.dispatcher.absences.note_joined(node, now)
         for run, dag in self._dags.items():
             if dag.liveness.node_back(node, now):
                 self._agenda.touch(run)

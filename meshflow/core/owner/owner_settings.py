@@ -13,7 +13,7 @@ class OwnerSettings(Struct):
     silent_s: float = 3.0
     """Seconds without any news about attempts after which their node is asked. Above the worker's `holding_s`."""
     absent_s: float = 30.0
-    """Seconds for which an attempt with `at_most_once` waits for a far node that was declared dead."""
+    """Seconds for which work that no other node can do waits for a far node that was declared dead."""
     max_losses: int = 10
     """A task fails after this number of lost attempts, because it may be the reason why its nodes died."""
     max_called_tasks: int = 100_000

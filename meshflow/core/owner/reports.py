@@ -70,6 +70,8 @@ class ReportHandler:
                     effects += self._pack_completed(sender, report, now)
                 case Output(chunk=chunk):
                     self._scheduler.log.add(requests=[chunk], size_bytes=len(chunk.data))
+                case Returned() if report.lacks and self._may_arrive(sender, report, now):
+                    effects += self._returned(sender, Returned(report.attempt), now + RETURN_DELAY_S)
                 case Returned():
                     effects += self._returned(sender, report)
                 case _:
@@ -239,6 +241,21 @@ class ReportHandler:
         for attempt in stale:
             self._attempts.dying.remove(attempt)
         return [Emit(ResultDiscarded(*attempt, sender)) for attempt in stale]
+
+    def _may_arrive(self, sender: NodeId, report: Returned, now: float) -> bool:
+        """Whether the inputs that an attempt lacks are on nodes that have just returned, or on far ones that may return
+        before any other node could make these values."""
+        fold, absences = self._fold, self._dispatcher.absences
+        if not self._active.is_current(report.attempt, sender):
+            return False
+        held = {each: fold.held[each] for each in fold.producers(report.attempt.task) if each in fold.held}
+        holders = {task: value.holder for task, value in held.items() if value.blob in report.lacks}
+        return bool(holders) and all(
+            absences.is_new(holder, now)
+            if holder in self._dispatcher.members
+            else now < absences.awaited_until(holder) and not self._placement.candidates(task)
+            for task, holder in holders.items()
+        )
 
     def _returned(self, sender: NodeId, report: Returned, retry_at: float | None = None) -> list[Effect]:
         if report.lacks_code:
