@@ -65,30 +65,22 @@ def test_an_attempt_that_ends_during_an_outage_replaces_the_second_one(tmp_path,
 
 
 @LONG
-def test_a_task_with_at_most_once_goes_on_after_an_outage(tmp_path):
+@pytest.mark.parametrize(
+    ("options", "command", "during_cut"),
+    [("at_most_once=True", "nodes", "dead"), ("", "explain", "node gpu has crashed or cannot be reached")],
+    ids=["at_most_once", "plain"],
+)
+def test_the_only_attempt_goes_on_after_an_outage_and_is_no_error(tmp_path, options, command, during_cut):
     with open_site(tmp_path, only_ssh_open) as site, Line(site.gpu, FAR) as line:
-        (site.desk.home / "flow.py").write_text(FLOW.replace("OPTIONS", "at_most_once=True"))
+        (site.desk.home / "flow.py").write_text(FLOW.replace("OPTIONS", options))
         site.sh("meshflow up gpu --slots 1 --queues gpu && meshflow submit flow.py")
         eventually((site.gpu.home / "begun").exists, "the attempt runs")
         line.set(CUT)
-        eventually(lambda: "dead" in site.sh("meshflow nodes"), "the node counts as dead")
+        eventually(lambda: during_cut in site.sh(f"meshflow {command}"), "the node counts as dead")
         line.set(FAR)
         (site.gpu.home / "enough").touch()
         site.sh("timeout 100 meshflow logs --follow")
         assert site.sh("meshflow result").split()[-1] == "gpu"
-
-
-@LONG
-def test_a_survived_outage_is_explained_and_is_no_error(tmp_path):
-    with open_site(tmp_path, only_ssh_open) as site, Line(site.gpu, FAR) as line:
-        (site.desk.home / "flow.py").write_text(FLOW.replace("OPTIONS", ""))
-        site.sh("meshflow up gpu --slots 1 --queues gpu && meshflow submit flow.py")
-        eventually((site.gpu.home / "begun").exists, "the attempt runs")
-        line.set(CUT)
-        eventually(lambda: "node gpu has crashed or cannot be reached" in site.sh("meshflow explain"), "the note")
-        line.set(FAR)
-        (site.gpu.home / "enough").touch()
-        site.sh("timeout 100 meshflow logs --follow")
         assert "lost" not in site.sh("meshflow logs --errors; meshflow timeline")
 
 

@@ -248,14 +248,16 @@ class ReportHandler:
         fold, absences = self._fold, self._dispatcher.absences
         if not self._active.is_current(report.attempt, sender):
             return False
-        held = {each: fold.held[each] for each in fold.producers(report.attempt.task) if each in fold.held}
-        holders = {task: value.holder for task, value in held.items() if value.blob in report.lacks}
-        return bool(holders) and all(
-            absences.is_new(holder, now)
-            if holder in self._dispatcher.members
-            else now < absences.awaited_until(holder) and not self._placement.candidates(task)
-            for task, holder in holders.items()
-        )
+
+        def is_awaited(producer: int) -> bool:
+            holder = fold.held[producer].holder
+            if holder in self._dispatcher.members:
+                return absences.is_new(holder, now)
+            return now < absences.awaited_until(holder) and not self._placement.candidates(producer)
+
+        producers = fold.producers(report.attempt.task)
+        lacking = [each for each in producers if each in fold.held and fold.held[each].blob in report.lacks]
+        return bool(lacking) and all(map(is_awaited, lacking))
 
     def _returned(self, sender: NodeId, report: Returned, retry_at: float | None = None) -> list[Effect]:
         if report.lacks_code:
