@@ -383,3 +383,15 @@ def test_the_call_of_a_rejoined_node_replaces_the_next_attempt_if_it_is_ahead(ra
     calling.hear(ANN, Holding((first,), 0, 0, running_times=((first, ran_s),)), now=110.0)
     cancels = calling.pop(ANN, Cancel), calling.pop(BOB, Cancel)
     assert cancels == (([], [Cancel((second,))]) if is_kept else ([Cancel((first,))], []))
+
+
+def test_a_rejoined_node_is_asked_for_its_calls_because_only_the_client_can_open_the_connection() -> None:
+    calling, _, _ = out(b"7")
+    calling.meet(BOB)
+    calling.grant(BOB, 1)
+    calling.pop(ANN)
+    calling.meet(ANN, BOB)
+    (question,) = calling.pop(ANN, Owned)
+    calling.hear(ANN, Holding((), 0, 0, answers=question.run))
+    calling.meet(ANN, BOB)
+    assert calling.pop(ANN, Owned) == []

@@ -143,8 +143,7 @@ def test_a_long_call_goes_on_after_an_outage(tmp_path, has_spare):
             line.set(CUT)
             eventually(lambda: "gpu" not in site.states(), "the node counts as dead")
             eventually(lambda: (other.home / "begun").exists() == has_spare, "a spare node has the call")
-            line.set(FAR)
-            eventually(lambda: site.states().get("gpu") == "alive", "the node is back")
             (site.gpu.home / "enough").touch()
+            line.set(FAR)
             assert program.communicate()[0].split() == ["gpu"]
         assert not (site.gpu.home / "begun").exists()

@@ -115,6 +115,8 @@ class Caller:
         self._leases = self.lease_supply.leases
         self._batches: dict[int, tuple[Call, ...]] = {}
         self._absent = AbsentCalls()
+        self._returned: list[NodeId] = []
+        """The absent nodes that are members again. They can only be heard once this client has sent them something."""
         self._serialize = serialize
         self._seen: dict[NodeId, int] = {}
         """The number of the last report of each node that this client works with; 0 before the first one."""
@@ -328,6 +330,7 @@ class Caller:
             for lost in self._absent.take_waiting(node):
                 if self._waiting.withdraw(lost.call):
                     self._resume(lost, node)
+        self._returned = [node for node in alive if node in self._absent]
         for node in [node for node in self._seen if node not in alive]:
             del self._seen[node]
 
@@ -349,6 +352,8 @@ class Caller:
             case Holding(attempts=attempts, granted=granted, received=received, answers=answers):
                 self._demand(sender, granted, received, now)
                 self._give_up(sender, [attempt for attempt, cause in message.stuck if cause == NO_DISK])
+                if answers is not None and not attempts:
+                    self._absent.take(sender)
                 if sender in self._absent and (answers is not None or not self._dispatcher.is_member(sender)):
                     return [Send(sender, ReportsAck(self._run, self._seen[sender] + 1))]  # The client is alive.
                 replaced = self._keep_ahead(sender, dict(message.running_times), now)
@@ -507,6 +512,9 @@ class Caller:
             silent = self._active.ask(now - self._settings.silent_s, now)
             self.silent.asked(silent, now)
             effects += [Send(node, Owned(self._run, _EPOCH)) for node in silent]
+        if self._returned:
+            effects += [Send(node, Owned(self._run, _EPOCH)) for node in self._returned]
+            self._returned = []
         return effects + self._report(now)
 
     def _report(self, now: float) -> list[Effect]:
