@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Unpack
 
 from meshflow.core.lifetime import Lifetime
 from meshflow.core.limits.mesh_limits import LimitPurpose, MeshLimits
+from meshflow.core.membership.gateway_choice import connect_back
 from meshflow.core.membership.membership import MemberFields, Membership
 from meshflow.core.membership.relaying import pass_on
 from meshflow.core.membership.view import is_living
@@ -75,6 +76,7 @@ from meshflow.protocol.messages import (
     Booked,
     Cancel,
     Completed,
+    ConnectBack,
     Demand,
     Finished,
     Forfeited,
@@ -200,9 +202,8 @@ class Node:
     def update_self(self, now: float, **fields: Unpack[MemberFields]) -> list[Effect]:
         """Change what this node says about its host and its store."""
         effects = self._propagate(self.membership.update_self(now, **fields), now)
-        if fields.keys() & {"host", "folder_claims", "client_folders"}:  # They decide which steps reach their folders.
-            self._jobs_at = now
-            self._refresh_members()
+        self._jobs_at = now
+        self._refresh_members()
         return effects
 
     def set_capacity(self, capacity: Capacity, now: float) -> list[Effect]:
@@ -314,6 +315,8 @@ class Node:
         match message:
             case Probe() | ProbeAck() | ProbeRequest() | ProbeNack() | Gossip() | Sync():
                 return self._propagate(self.membership.handle(sender, message, now), now)
+            case ConnectBack():
+                return connect_back(self.membership, sender)
             case Relayed():
                 return pass_on(self.membership, sender, message)
             case _:

@@ -386,6 +386,10 @@ class Transport:
         if former is not None and former != self._tree.uplink:
             self._connections.close(former)
 
+    def leave_gateway(self) -> None:
+        """From now on, connect to each member. The connection to the gateway stays while it is used."""
+        self._tree.uplink = None
+
     def introduce(self, peer: NodeId, address: str, *further: str, via: Sequence[Gateway] = ()) -> None:
         """Use these addresses for `peer` from now on: the first at which it answers. `via` is that of `Member`."""
         before = self._addresses.get(peer)
@@ -397,7 +401,7 @@ class Transport:
             self._connections.forget(Target(address, peer))
             return
         self._connections.set_further(Target(address, peer), further)
-        if self._tree.uplink is None:
+        if self._tree.uplink is None or self._tree.uplink.peer != peer:
             self._connections.set_gateways(Target(address, peer), tuple([at for each in via for at in each.addresses]))
         for seed in (Target(each, None) for each in ((address, *further) if further else ())):
             if self._connections.address_in_use(seed) is None:  # It would soon be reported, although it is not needed.

@@ -9,7 +9,15 @@ from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from typing import assert_never
 
-from meshflow.core.membership.gateway_choice import Action, Announce, AskNodes, Contact, GatewayChoice, UseGateway
+from meshflow.core.membership.gateway_choice import (
+    Action,
+    Announce,
+    AskNodes,
+    Contact,
+    GatewayChoice,
+    LeaveGateway,
+    UseGateway,
+)
 from meshflow.errors import MeshflowError
 from meshflow.ids import NodeId, new_node_id
 from meshflow.network.address import is_loopback
@@ -93,6 +101,10 @@ class Uplink:
                     self._use(gateway)
                 case Announce(via=via):
                     self._shell.update_self(via=via)
+                case LeaveGateway():
+                    _LOG.info("other hosts can now connect to this node, so it uses direct links")
+                    self._shell.transport.leave_gateway()
+                    self._shell.update_self(via=())
                 case Send():
                     self._shell.send([action])
                 case _:

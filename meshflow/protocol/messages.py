@@ -121,6 +121,10 @@ class Relayed(Struct, tag=38):
     data: bytes
 
 
+class ConnectBack(Struct, tag=247):
+    """Asks a gateway to connect to the sender's own addresses, which may have become reachable."""
+
+
 MembershipMessage = Probe | ProbeAck | ProbeRequest | ProbeNack | Gossip | Sync
 
 
@@ -403,6 +407,7 @@ Message = (
     | Gossip
     | Sync
     | Relayed
+    | ConnectBack
     | Offer
     | Demand
     | Wanted

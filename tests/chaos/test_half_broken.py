@@ -79,9 +79,11 @@ def test_the_table_counts_restarts_and_the_rounds_in_which_the_host_was_named() 
 
 
 def test_only_what_status_says_is_wrong_now_names_a_host() -> None:
-    nodes = [{"name": name, "state": state} for name, state in (("a", "dead"), ("a", "alive"), ("b", "suspect"))]
+    rows = [("a", "dead", "id"), ("a", "alive", None), ("b", "suspect", None), ("d", "alive", "id")]
+    nodes = [{"name": name, "state": state, "gateway": gateway} for name, state, gateway in rows]
     warnings = [{"code": "one_store_host", "text": "a keeps the store"}, {"code": "store_error", "text": "c cannot"}]
-    assert [*complaints({"nodes": {"items": nodes}, "warnings": warnings})] == ["c cannot", "node b is suspect"]
+    found = [*complaints({"nodes": {"items": nodes}, "warnings": warnings})]
+    assert found == ["c cannot", "node b is suspect", "node d has a gateway"]
 
 
 def test_a_fault_of_a_half_broken_host_needs_namespaces() -> None:

@@ -1,10 +1,14 @@
 """Membership beside a node whose messages all pass its gateway."""
 
+import random
+
 import pytest
 
+from meshflow.core.membership.gateway_choice import Contact, GatewayChoice, LeaveGateway, UseGateway, connect_back
+from meshflow.protocol.client_messages import NodeStatus
 from meshflow.protocol.events import MemberDied, MemberSuspected
-from meshflow.protocol.member import Status
-from meshflow.protocol.messages import Sync
+from meshflow.protocol.member import FIRST_BUILD_WITH_GATEWAYS, Status
+from meshflow.protocol.messages import ConnectBack, Sync
 from tests.core.membership_builders import (
     ANN,
     BOB,
@@ -18,6 +22,7 @@ from tests.core.membership_builders import (
     live,
     machine,
     member,
+    sent,
     status_of,
     suspect,
 )
@@ -69,3 +74,61 @@ def test_a_private_address_is_taken_over_only_on_the_same_host(host, status):
     me.handle(BOB, gossip(behind(ANN, BOB, address="tcp://127.0.0.1:4700", host="one")), 1.0)
     me.handle(CAT, gossip(behind(ANN, CAT, address="tcp://127.0.0.1:4700", host=host)), 1.0)
     assert status_of(me, BOB) is status
+
+
+class Firewall:
+    """The `Connections` of a node."""
+
+    def __init__(self, *, is_tunnel=False):
+        self.passed = []
+        self.is_tunnel = is_tunnel
+
+    def has_connection_from(self, peer):
+        return peer in self.passed
+
+    def is_known_gateway(self, seed):
+        return self.is_tunnel
+
+    def gateway_address(self):
+        return member(ANN).address
+
+
+def choose_gateway(firewall, **fields):
+    """A node that has taken ANN as its gateway, and its choice."""
+    me = machine()
+    seed = member(ANN, host="lab", build=FIRST_BUILD_WITH_GATEWAYS)
+    me.handle(ANN, gossip(seed, member(BOB, host="site")), 0.0)
+    me.update_self(0.0, **fields)
+    choice = GatewayChoice(me, [seed.address], firewall, random.Random(1))
+    contact = Contact(NodeStatus(0, seed, "", (), {}, (), (seed, me.me), 0, 0.0), seed.address)
+    assert any(choice.answered(contact) == [UseGateway(contact)] for _ in range(10))
+    me.update_self(0.0, via=seed.as_gateway)
+    return me, choice
+
+
+def test_a_node_leaves_its_gateway_when_that_can_connect_to_it():
+    firewall = Firewall()
+    _, choice = choose_gateway(firewall)
+    assert sent([action for _ in range(100) for action in choice.tick()], ConnectBack) == [(ANN, ConnectBack())] * 2
+    firewall.passed = [BOB]
+    assert LeaveGateway() not in choice.tick()
+    firewall.passed = [ANN]
+    assert choice.tick() == [LeaveGateway()]
+
+
+@pytest.mark.parametrize("reason", ["tunnel", "ephemeral", "another gateway"])
+def test_a_connection_from_the_gateway_does_not_always_show_that_others_can_connect(reason):
+    firewall = Firewall(is_tunnel=reason == "tunnel")
+    me, choice = choose_gateway(firewall, lifetime_s=600 if reason == "ephemeral" else 0)
+    if reason == "another gateway":
+        me.update_self(0.0, via=me.members[BOB].as_gateway)
+    firewall.passed = [ANN, BOB]
+    assert LeaveGateway() not in choice.tick()
+
+
+def test_a_gateway_connects_back_to_all_addresses_of_a_member():
+    me = machine()
+    hidden = behind(ME, BOB, further_hosts=("10.0.0.2",))
+    me.handle(BOB, gossip(hidden), 0.0)
+    assert contacted(connect_back(me, BOB)) == [*hidden.addresses]
+    assert connect_back(me, CAT) == []

@@ -37,6 +37,25 @@ def test_a_node_behind_nat_works_and_takes_another_gateway_when_its_own_dies():
     assert hidden in {each.node for each in cluster.world.executions}
 
 
+def test_a_node_whose_firewall_is_opened_leaves_its_gateway_and_owns_runs():
+    cluster = Cluster(1)
+    seed = cluster.add_node(queues=["task"])
+    gateways = Gateways(cluster, random.Random(1))
+    hidden = gateways.add_node(is_reachable=False)
+    cluster.network.lines.pop(hidden, None)
+    cluster.run(200.0)
+    members = cluster.nodes[seed].core.membership.members
+    assert members[hidden].is_behind(seed)
+    gateways.uplinks[hidden].open()
+    cluster.run(5.0)
+    assert not members[hidden].via
+    run = submit(cluster, 3, 5.0)
+    cluster.run(3.0)
+    assert cluster.owner_of(run) == hidden
+    assert cluster.run_until_final(60.0)
+    assert cluster.record(run).state is State.COMPLETED
+
+
 @pytest.mark.parametrize("seed", range(4))
 def test_the_silent_death_of_a_gateway_is_noticed_as_soon_in_a_larger_mesh(seed):
     cluster = Cluster(seed)

@@ -259,3 +259,19 @@ def test_a_forwarded_port_is_enough_for_a_client_and_for_a_node(tmp_path):
         site.sh("setsid meshflow node --join localhost:5000 --name home --queues home >log 2>&1 &", home)
         eventually(lambda: site.states().get("home") == "alive", "the node")
         assert site.calls("home", site.gpu) == ["home", "True"]
+
+
+@LONG
+def test_a_node_leaves_its_gateway_when_its_firewall_is_opened(tmp_path):
+    with open_site(tmp_path, only_ssh_open) as site:
+        site.sh("meshflow up --queues task --bind 0.0.0.0:4700")
+        site.sh("umask 077; ssh desk 'cat $(meshflow key make 2>/dev/null)' >key", site.gpu)
+        site.gpu.environment["MESHFLOW_KEY_FILE"] = str(site.gpu.home / "key")
+        node = f"meshflow node --join {site.desk.ip}:4700 --bind 0.0.0.0:4700 --name gpu --queues workflow,dag,gpu"
+        site.sh(f"setsid {node} >log 2>&1 &", site.gpu)
+        eventually(lambda: "via desk" in site.sh("meshflow nodes"), "the gateway")
+        remove_firewall(site.gpu)
+        eventually(lambda: "via desk" not in site.sh("meshflow nodes"), "the direct link")
+        assert site.states() == {"desk": "alive", "gpu": "alive"}
+        assert site.calls("gpu") == ["gpu", "True"]
+        assert "completed" in site.sh("timeout 60 meshflow submit simple --wait")

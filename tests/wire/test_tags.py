@@ -69,7 +69,7 @@ FROZEN = """
     197 CallEnd, 198 CallEnds, 199 CalledAs,
     230 SuspendRequest, 231 Suspension,
     240 CallFacts, 241 PastCall, 242 ReadPastCalls, 243 EndCalls, 244 WarnOfReplay, 245 Project, 246 AwaitCleanups,
-    210 EarlierTask, 211 EarlierCall, 212 EarlierCalls
+    210 EarlierTask, 211 EarlierCall, 212 EarlierCalls, 247 ConnectBack
 """
 """A row may be added, and none changed: a number that was given away once is in somebody's log."""
 

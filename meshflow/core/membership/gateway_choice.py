@@ -5,7 +5,8 @@ The shell waits for `pause_s`, calls `tick`, and performs the actions. It answer
 Invariants:
 1. A permanent node that another host has once connected to never takes a gateway. So a passing fault costs no node its
    runs. An ephemeral node has none to lose, and also takes one if it cannot reach some member soon after it has joined.
-2. A node that has taken a gateway needs one until it ends. It takes another when that one has died.
+2. A node takes another gateway when its own has died. Only a permanent node leaves its gateway, and only when the seed
+   that could not connect to it has done so. It then has the place that a restart would give it.
 """
 
 import math
@@ -17,9 +18,9 @@ from typing import NamedTuple, Protocol
 from meshflow.core.membership.membership import Membership
 from meshflow.ids import NodeId
 from meshflow.protocol.client_messages import NodeStatus
-from meshflow.protocol.effects import Send
+from meshflow.protocol.effects import Effect, Send, SendTo
 from meshflow.protocol.member import FIRST_BUILD_WITH_GATEWAYS, MAX_GATEWAYS, Gateway, Member, Status
-from meshflow.protocol.messages import Gossip, News
+from meshflow.protocol.messages import ConnectBack, Gossip, News
 
 _ROUNDS = 10
 _ROUND_S = 0.25
@@ -31,6 +32,9 @@ _MAX_PAUSE_S = 8.0
 
 _CUT_LINK_ROUNDS = 30
 """An ephemeral node looks for cut links this often. Later ones are faults, which will pass."""
+
+_CONNECT_BACK_ROUNDS = 90
+"""The heartbeats between two requests to connect back. The gateway tries until its connection is idle, for a minute."""
 
 
 class Contact(NamedTuple):
@@ -68,7 +72,11 @@ class Announce(NamedTuple):
     via: tuple[Gateway, ...]
 
 
-Action = AskNodes | UseGateway | Announce | Send
+class LeaveGateway(NamedTuple):
+    """Use direct links from now on, and announce that."""
+
+
+Action = AskNodes | UseGateway | Announce | LeaveGateway | Send
 
 
 class Connections(Protocol):
@@ -104,6 +112,8 @@ class GatewayChoice:
         self._rng = rng
         self._phase = _Phase.KEEPING_GATEWAY if membership.me.via else _Phase.AWAITING_CONNECTION
         self._round_count = 0
+        self._failed_host: str | None = None
+        """That of the seed which could not connect to this node, if the node is permanent."""
 
     def tick(self) -> list[Action]:
         """The pause is over."""
@@ -129,6 +139,7 @@ class GatewayChoice:
         if usable is None:
             return []
         self._phase = _Phase.KEEPING_GATEWAY
+        self._round_count = 0
         self.pause_s = _HEARTBEAT_S
         return [UseGateway(usable)]
 
@@ -145,7 +156,11 @@ class GatewayChoice:
         is_known_there = any(each.id == self._membership.me.id for each in seed.status.members)
         self._round_count += is_known_there
         self.pause_s = _ROUND_S if is_known_there else _HEARTBEAT_S
-        return self._round_count >= _ROUNDS and not self._is_reached()
+        if self._round_count < _ROUNDS or self._is_reached():
+            return False
+        if not self._membership.me.is_guest:
+            self._failed_host = seed.member.host
+        return True
 
     def _end_trial(self) -> None:
         self._phase = _Phase.WATCHING_LINKS
@@ -169,7 +184,14 @@ class GatewayChoice:
         heartbeat = Send(gateway.id, Gossip(News()))  # The gateway answers only while the connection is open.
         if gateway.as_gateway != me.via and not self._is_behind_me(gateway):
             return [Announce(gateway.as_gateway), heartbeat]
-        return [heartbeat]
+        if gateway.host != self._failed_host or gateway.via:
+            return [heartbeat]
+        if self._connections.has_connection_from(gateway.id):
+            self._end_trial()
+            return [LeaveGateway()]
+        is_due = self._round_count % _CONNECT_BACK_ROUNDS == 0
+        self._round_count += 1
+        return [heartbeat, Send(gateway.id, ConnectBack())] if is_due else [heartbeat]
 
     def _candidates(self) -> list[str]:
         """The seeds come first. This node may reach other members too."""
@@ -181,3 +203,9 @@ class GatewayChoice:
     def _is_behind_me(self, member: Member) -> bool:
         me = self._membership.me.id
         return member.id == me or member.is_behind(me)
+
+
+def connect_back(membership: Membership, sender: NodeId) -> list[Effect]:
+    """A gateway's answer to `ConnectBack`."""
+    member = membership.members.get(sender)
+    return [] if member is None else [SendTo(address, Gossip(News())) for address in member.addresses]

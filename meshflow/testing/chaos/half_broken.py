@@ -88,8 +88,10 @@ class HalfBrokenExperiment(ThreeHosts):
 
 
 def complaints(status: Mapping[str, Any]) -> Iterator[str]:
-    """What the JSON of `meshflow status` says is wrong. Nodes that have left or were replaced do not count."""
+    """What the JSON of `meshflow status` says is wrong, which includes a gateway, because these hosts share a network.
+    Nodes that have left or were replaced do not count."""
     yield from (each["text"] for each in status["warnings"] if each["code"] != _USUAL_WARNING)
     nodes = [each for each in status["nodes"]["items"] if each["state"] != "left"]
     alive = {each["name"] for each in nodes if each["state"] == "alive"}
     yield from (f"node {each['name']} is {each['state']}" for each in nodes if each["name"] not in alive)
+    yield from (f"node {each['name']} has a gateway" for each in nodes if each["state"] == "alive" and each["gateway"])

@@ -1,4 +1,5 @@
-"""Nodes that only connect outwards, behind lines of unequal speeds. Their gateways die like all other nodes.
+"""Nodes that only connect outwards, behind lines of unequal speeds. Their gateways die like all other nodes,
+and some of their firewalls are opened.
 
 Messages take the ways of the real transport (`network/forwarding.py`), and the real `GatewayChoice` decides. A node
 that has lost all members which it knows is stopped after the faults, as a user would restart it.
@@ -9,7 +10,15 @@ import random
 from collections.abc import Callable, Sequence
 from typing import assert_never
 
-from meshflow.core.membership.gateway_choice import Action, Announce, AskNodes, Contact, GatewayChoice, UseGateway
+from meshflow.core.membership.gateway_choice import (
+    Action,
+    Announce,
+    AskNodes,
+    Contact,
+    GatewayChoice,
+    LeaveGateway,
+    UseGateway,
+)
 from meshflow.core.node import Node
 from meshflow.ids import NodeId
 from meshflow.protocol.effects import Effect, Send
@@ -44,6 +53,8 @@ class Gateways:
             self.add_node(is_reachable=is_reachable)
         for _ in range(2):
             self._cluster.world.clock.after(self._rng.uniform(0.0, within_s), lambda: self.add_node(is_reachable=False))
+        first = next(iter(self.uplinks))
+        self._cluster.world.clock.after(random.Random(first).uniform(0.0, 2 * within_s), self.uplinks[first].open)
 
     def add_node(self, *, is_reachable: bool) -> NodeId:
         """Start a node behind a random line. One that is not reachable has no store of its own."""
@@ -58,6 +69,12 @@ class Gateways:
             cluster.world.unreachable[node] = None
             cluster.nodes[node].input(lambda core: core.update_self(cluster.now, has_store=False))
         return node
+
+    def make_direct(self, node: NodeId) -> None:
+        """The node has left its gateway."""
+        del self.uplinks[node]
+        del self._cluster.world.unreachable[node]
+        self._cluster.store_faults.cut_off.pop(node, None)
 
     def heal(self) -> None:
         """Stop the nodes that know no living node to which they could connect, and leave one that can own runs."""
@@ -126,6 +143,7 @@ class _Uplink:
         self, cluster: Cluster, gateways: Gateways, node: NodeId, seeds: Sequence[str], rng: random.Random
     ) -> None:
         self.gateway: NodeId | None = None
+        self._is_open = False
         self._cluster = cluster
         self._gateways = gateways
         self._seeds = seeds
@@ -139,8 +157,12 @@ class _Uplink:
         is_member = self.gateway is not None and record is not None and record.status is not Status.LEFT
         return is_member or node == self.gateway or self._cluster.nodes[node].address in self._seeds
 
+    def open(self) -> None:
+        """Open its firewall, which its gateway finds out."""
+        self._is_open = True
+
     def has_connection_from(self, peer: NodeId) -> bool:
-        return False
+        return self._is_open and peer == self.gateway and self._gateways.answers(self._shell.id, peer)
 
     def is_known_gateway(self, seed: Contact) -> bool:
         return False
@@ -163,7 +185,7 @@ class _Uplink:
             self._shell.input(lambda core, action=action: self._effects(core, action))  # type: ignore[misc]
         self._wait()
 
-    def _effects(self, core: Node, action: UseGateway | Announce | Send) -> list[Effect]:
+    def _effects(self, core: Node, action: UseGateway | Announce | LeaveGateway | Send) -> list[Effect]:
         now = self._cluster.now
         match action:
             case UseGateway(gateway=found):
@@ -173,6 +195,9 @@ class _Uplink:
                 return effects + core.start([found.address], now)
             case Announce(via=via):
                 return core.update_self(now, via=via)
+            case LeaveGateway():
+                self._gateways.make_direct(self._shell.id)
+                return core.update_self(now, via=(), has_store=True)
             case Send():
                 return [action]
             case _:
