@@ -109,7 +109,8 @@ def choose_gateway(firewall, **fields):
 def test_a_node_leaves_its_gateway_when_that_can_connect_to_it():
     firewall = Firewall()
     _, choice = choose_gateway(firewall)
-    assert sent([action for _ in range(100) for action in choice.tick()], ConnectBack) == [(ANN, ConnectBack())] * 2
+    asked_at = [at for at in range(1, 400) if sent(choice.tick(), ConnectBack) == [(ANN, ConnectBack())]]
+    assert asked_at == [5, 15, 35, 75, 155, 245, 335]
     firewall.passed = [BOB]
     assert LeaveGateway() not in choice.tick()
     firewall.passed = [ANN]

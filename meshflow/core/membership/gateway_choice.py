@@ -33,8 +33,10 @@ _MAX_PAUSE_S = 8.0
 _CUT_LINK_ROUNDS = 30
 """An ephemeral node looks for cut links this often. Later ones are faults, which will pass."""
 
-_CONNECT_BACK_ROUNDS = 90
-"""The heartbeats between two requests to connect back. The gateway tries until its connection is idle, for a minute."""
+_MIN_CONNECT_BACK_ROUNDS = 5
+_MAX_CONNECT_BACK_ROUNDS = 90
+"""The heartbeats between two requests to connect back double in this range. In the longest pause, the gateway closes
+its idle connection, so that no messages pile up there."""
 
 
 class Contact(NamedTuple):
@@ -112,6 +114,7 @@ class GatewayChoice:
         self._rng = rng
         self._phase = _Phase.KEEPING_GATEWAY if membership.me.via else _Phase.AWAITING_CONNECTION
         self._round_count = 0
+        self._connect_back_rounds = _MIN_CONNECT_BACK_ROUNDS
         self._failed_host: str | None = None
         """That of the seed which could not connect to this node, if the node is permanent."""
 
@@ -189,9 +192,12 @@ class GatewayChoice:
         if self._connections.has_connection_from(gateway.id):
             self._end_trial()
             return [LeaveGateway()]
-        is_due = self._round_count % _CONNECT_BACK_ROUNDS == 0
         self._round_count += 1
-        return [heartbeat, Send(gateway.id, ConnectBack())] if is_due else [heartbeat]
+        if self._round_count < self._connect_back_rounds:
+            return [heartbeat]
+        self._round_count = 0
+        self._connect_back_rounds = min(2 * self._connect_back_rounds, _MAX_CONNECT_BACK_ROUNDS)
+        return [heartbeat, Send(gateway.id, ConnectBack())]
 
     def _candidates(self) -> list[str]:
         """The seeds come first. This node may reach other members too."""

@@ -333,8 +333,12 @@ def _check_restarts(run: _Run, broken: Mapping[int, Sequence[str]]) -> Iterable[
         return
     ends = [entry for log in run.logs.values() for entry in log if isinstance(entry, LoggedEnd)]
     failures = Counter((end.task, end.node) for end in ends if end.state == FAILED)
+    completions = {(end.task, end.node) for end in ends if end.state == COMPLETED}
     for task, notes in run.started.items():
         nodes = [note.node for note in sorted(notes, key=lambda note: note.at)]
+        first = nodes[0] if nodes else ""
+        if first in broken[run.submitted.round] and nodes.count(first) == 1 and (task, first) in completions:
+            continue  # The first attempt was ahead whenever its node returned, so no work was repeated.
         for node, count in Counter(nodes[:-1]).items():
             if node not in broken[run.submitted.round] and count > failures[task, node]:
                 yield Finding.RESTARTED, f"{task} began again although {node} was healthy: on {', '.join(nodes)}"
