@@ -8,7 +8,8 @@ Invariants:
    this ends after `_PATIENCE` answers of the store.
 3. After a fault has healed, connections need some seconds to open again. If the next fault comes meanwhile, a healthy
    member may have no working link. So a silent member stays a member for the runs for a grace period of `RECONNECT_S`
-   if one of its links was cut just before, or if all nodes that could relay for it were absent.
+   if one of its links was cut just before, or if all nodes that could relay for it were absent. A member that
+   returns and dies again gets no second one soon, because it would hold its tasks for as long as that goes on.
 """
 
 import math
@@ -26,6 +27,9 @@ MemberEvent = MemberJoined | MemberUpdated | MemberSuspected | MemberDied | Memb
 
 _PATIENCE = 20
 """The other nodes need this time to declare a deaf node dead, and for their own grace period."""
+
+_GRACE_PAUSE_S = 2 * RECONNECT_S
+"""The least time between the beginnings of two grace periods of a member."""
 
 _STORE_STEP_S, _STORE_STEPS = 1.0, 3
 """A store that owes an answer for this number of steps does not answer. A node that has slept counts one step."""
@@ -47,6 +51,7 @@ class Standing:
         self._spared: dict[NodeId, tuple[Member, int]] = {}
         """The members of invariants 2 and 3, each with the number of the answer at which invariant 2 ends."""
         self._grace_until: dict[NodeId, float] = {}
+        self._next_grace_at: dict[NodeId, float] = {}
         self._missed_count, self._store_due_at = 0, now + _STORE_IDLE_S
         self._steady_at = now
 
@@ -84,10 +89,16 @@ class Standing:
         if isinstance(event, MemberSuspected | MemberDied) and not (has_ended or member.is_keeper):
             self._registry.suspect(now)
             if isinstance(event, MemberDied) and self._follows_fault(member, now):
-                self._grace_until[member.id] = now + RECONNECT_S
+                self._grant_grace(member.id, now)
             if isinstance(event, MemberDied) and (self._registry.stands_back or member.id in self._grace_until):
                 self._spared[member.id] = member, pulses.read_count + _PATIENCE
         return member.id in self._spared
+
+    def _grant_grace(self, member: NodeId, now: float) -> None:
+        self._next_grace_at = {node: at for node, at in self._next_grace_at.items() if at > now}
+        if member not in self._next_grace_at:
+            self._next_grace_at[member] = now + _GRACE_PAUSE_S
+            self._grace_until[member] = now + RECONNECT_S
 
     def _follows_fault(self, silent: Member, now: float) -> bool:
         """Whether an earlier fault may explain the silence of a member (invariant 3)."""

@@ -71,6 +71,29 @@ def test_a_single_fault_gets_no_grace_period(count):
     assert any(isinstance(event, JobRequeued) for _, _, event in cluster.world.events)
 
 
+def test_a_node_that_returns_and_dies_again_and_again_gets_one_grace_period():
+    cluster, nodes = mesh(3)
+    run = cluster.submit(*flat(6, 300.0))
+    cluster.run(5.0)
+    owner = cluster.owner_of(f"{run}/flat:1")
+    relay, flapping = (node for node in nodes if node != owner)
+    cluster.nodes[relay].pause()
+    cluster.run(30.0)
+
+    def events(kind):
+        return [event for _, node, event in cluster.world.events if node == owner and isinstance(event, kind)]
+
+    for death_count in (1, 2):
+        assert flapping not in {each.node for each in events(JobRequeued)}
+        cluster.nodes[flapping].pause()
+        while sum(each.member.id == flapping for each in events(MemberDied)) < death_count:
+            assert cluster.now < 120.0
+            cluster.run(0.5)
+        cluster.nodes[flapping].resume()
+        cluster.run(2.0)
+    assert flapping in {each.node for each in events(JobRequeued)}
+
+
 def test_the_model_and_the_grace_period_match_the_transport():
     real = TransportSettings()
     assert (real.stall_s, real.connect_timeout_s + real.max_reconnect_s) == (STALL_S, REDIAL_S)
