@@ -31,6 +31,9 @@ FINAL_S = 30.0
 VIEWS_S = 30.0
 """The seconds within which all views must be equal after the end of all faults."""
 
+_AFTER_WAIT_S = 3.0
+"""The last part of `FINAL_S` is left for the tasks that follow a deliberate wait."""
+
 _JOINED_S = 0.5
 """The seconds in which the nodes find each other before the first other event."""
 
@@ -172,8 +175,9 @@ class Simulation:
         if self._gateways is not None:
             self._gateways.heal()
         healed_at = cluster.now
-        cluster.run_until_final(FINAL_S)
+        cluster.run_until_final(FINAL_S - _AFTER_WAIT_S)
         self._allow_for_waits()
+        cluster.run_until_final(_AFTER_WAIT_S)
         self.final_s = cluster.now - healed_at
         check_all(cluster)
         cluster.run(VIEWS_S - self.final_s, lambda: are_views_equal(cluster))
