@@ -2,17 +2,20 @@
 
 import pytest
 
+from meshflow.core.owner.relay import Relay
 from meshflow.core.worker.held_jobs import HeldJobs
 from meshflow.core.worker.running_times import RunningTimes
+from meshflow.protocol.attempts import CONFIRM
 from meshflow.protocol.effects import Emit, Send
 from meshflow.protocol.events import ResultDiscarded
 from meshflow.protocol.jobs import TaskJob
-from meshflow.protocol.messages import COMPLETED_S, Cancel, Returned
+from meshflow.protocol.keys import call_key
+from meshflow.protocol.messages import COMPLETED_S, Cancel, Returned, Signal
 from meshflow.protocol.outcome_adapter import read_outcome
 from meshflow.protocol.outcomes import Cause, Outcome, Topic
 from meshflow.protocol.records import Noted, RunEnded, State, Stop, Value
 from meshflow.system.shared_disks import has_exports, has_network_disk
-from tests.core.builders import ANN, BOB, ME, attempt, dag, finished, member, task
+from tests.core.builders import ANN, BOB, ME, RUN, attempt, dag, finished, member, task
 from tests.core.driven import DrivenDag
 
 APART = ("kernel 1",), ("kernel 2", "network")
@@ -63,7 +66,8 @@ def test_otherwise_the_second_attempt_goes_on(ran_s, disks, options):
 def test_a_step_has_its_own_folder_even_on_a_shared_disk_until_it_saves_an_output():
     assert come_back(after_outage(SHARED, has_files=True), 11.0) == [Send(BOB, Cancel((attempt(0, 2),)))]
     driven = after_outage(SHARED, has_files=True)
-    driven.owner.liveness.absent.forget(0)
+    asked = Signal(RUN, call_key(attempt(0, 2), 1), CONFIRM, {})
+    Relay(driven.owner, driven.asks, resend_s=1.0).from_task(BOB, asked, 105.0)
     assert come_back(driven, 11.0) == [Send(ANN, Cancel((attempt(0),)))]
 
 
