@@ -91,7 +91,7 @@ def test_a_far_node_needs_no_preset_and_owns_no_runs(round_trip_s):
     "seeds",
     [
         range(3),
-        (82, 734, 917, 992),
+        (82, 734, 754, 917, 992),
         *(pytest.param(range(first, first + 20), marks=LONG) for first in range(0, 100, 20)),
     ],
 )

@@ -285,5 +285,6 @@ class ValueOrder:
 
     def _may_handle(self, call: Call, wait: Call) -> bool:
         """Whether a call may be part of the work on the value of a wait."""
-        is_wait = bool(self._fold.tasks.shapes[call.result].wait_name)
-        return call.made_turn > (wait.ended_turn if is_wait else wait.made_turn)
+        if self._fold.tasks.shapes[call.result].wait_name:
+            return 0 < wait.ended_turn < call.made_turn  # A wait of a failed attempt may not have ended.
+        return call.made_turn > wait.made_turn
