@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 from uuid import UUID
 
 from meshflow.passwords import HIDDEN, hide_passwords, is_secret_name
+from meshflow.prefixes import common_prefix
 
 ELLIPSIS = "…"
 _VALUE_CHARS = 40
@@ -236,7 +237,7 @@ def _fit(texts: list[str], width: int) -> list[str]:
     for pattern, step in ((r".+(?=/)", 1), (r".+(?=[\W_])|.+", -1), (r".+(?<=[\W_])|.+", 1)):
         if max(map(len, texts), default=0) <= width:
             return texts
-        shared = os.path.commonprefix([text[::step] for text in texts])  # noqa: RUF071
+        shared = common_prefix([text[::step] for text in texts])
         if (found := re.match(pattern, shared)) and len(shared) < max(map(len, texts)) and found.end() > 1:
             texts = [(ELLIPSIS + text[::step][found.end() :])[::step] for text in texts]
     return [_shorten(text, width) for text in texts]

@@ -25,7 +25,7 @@ from meshflow.protocol.wire import PROTOCOL_VERSION
 from tests.protocol_table import table
 from tests.source_tree import ROOT, modules
 
-PARTS_OF_MESSAGES = (*range(60), *range(120, 140), *range(180, 185), *range(205, 210), *range(213, 220))
+PARTS_OF_MESSAGES = (*range(60), *range(120, 140), *range(180, 185), *range(205, 210), *range(213, 220), 247)
 """Tags of messages and their parts; the rest is of what stores and voters keep, and what stores are asked."""
 
 HEADING = re.compile(r"^#+ (.*)$", re.MULTILINE)

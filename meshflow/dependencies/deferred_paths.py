@@ -18,6 +18,7 @@ from itertools import islice
 from types import CodeType
 
 from meshflow.dependencies.paths import possible_paths
+from meshflow.prefixes import common_prefix
 from meshflow.system import file_systems
 
 DIRECT_COUNT = 8
@@ -126,7 +127,7 @@ def possibly_existing(folder: str, paths: list[str]) -> Iterator[str]:
         if len(group) < _MIN_LISTED:
             yield from group
             continue
-        start = os.path.commonprefix(group).rfind("/") + 1  # noqa: RUF071  (It is cut at a slash.)
+        start = common_prefix(group).rfind("/") + 1
         parents = possible_paths(f"{folder}/{group[0][:start]}")
         names = _folded_names(parents[0], _ENTRIES_PER_PATH * len(group)) if len(parents) == 1 else None
         below: dict[str, list[str]] = defaultdict(list)

@@ -50,7 +50,6 @@ def test_import_time_draws_are_same_in_every_task_and_leave_task_stream_unchange
     assert draws("a")[1] == draws("a", is_importing=False)[1] != draws("b")[1]
 
 
-@pytest.mark.filterwarnings("ignore:This process:DeprecationWarning")
 def test_forks_of_a_task_do_not_get_the_same_numbers_from_a_module() -> None:
     random_streams.begin("fit", attempt="run/fit#1")
     source, sink = os.pipe()

@@ -265,7 +265,6 @@ def test_threads_share_a_client(client: Client) -> None:
         assert sum(sums) == 5050
 
 
-@pytest.mark.filterwarnings("ignore:This process:DeprecationWarning")  # a fork of threads, from 3.12 on
 def test_client_used_in_forked_child_raises(client: Client) -> None:
     assert client.submit(abs, -1).result(PATIENCE_S) == 1
     reading, writing = os.pipe()
