@@ -15,7 +15,7 @@ import networkx
 from tests.source_tree import Module, check, functions, imports, module_of, modules, refuse
 
 LAYERS = (
-    *("errors", "hashes", "ids", "version", "moved", "rare_collection", "passwords", "labels", "protocol/"),
+    *("errors", "hashes", "ids", "version", "moved", "rare_collection", "passwords", "prefixes", "labels", "protocol/"),
     *("jsonable", "strict_json", "event_log", "logger", "system/extras", "config/", "core/"),
     *("system/", "store/", "network/", "replication/", "values/"),
     *(
