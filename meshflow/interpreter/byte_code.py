@@ -101,6 +101,11 @@ def query_variables(code: CodeType) -> tuple[str, ...]:
     return tuple(name for text in texts for name in _AT_NAME.findall(text))
 
 
+def loads_none(instruction: dis.Instruction) -> bool:
+    """Whether it loads the constant None, for which Python 3.15 has another instruction."""
+    return instruction.opname in ("LOAD_CONST", "LOAD_COMMON_CONSTANT") and instruction.argrepr == "None"
+
+
 def makes_calls(code: CodeType) -> bool:
     """Whether the code calls a function."""
     return any(dis.opname[operation].startswith("CALL") for operation in code.co_code[::2])

@@ -10,7 +10,7 @@ from typing import TypeVar
 from weakref import WeakKeyDictionary
 
 from meshflow.errors import TaskReturnActionInvalid, UsageError
-from meshflow.interpreter import annotations
+from meshflow.interpreter import annotations, byte_code
 from meshflow.models import calling
 from meshflow.models.action import Action
 from meshflow.models.coroutines import completed
@@ -143,7 +143,7 @@ def returns_nothing(function: object) -> bool:
     if not isinstance(function, FunctionType):
         return False
     for before, each in pairwise(dis.get_instructions(function)):
-        is_none = before.opname == "LOAD_CONST" and before.argval is None and not each.is_jump_target
+        is_none = byte_code.loads_none(before) and not each.is_jump_target
         if (each.opname == "RETURN_VALUE" and not is_none) or (
             each.opname == "RETURN_CONST" and each.argval is not None
         ):

@@ -8,6 +8,8 @@ from itertools import pairwise
 from types import CodeType
 from typing import Any
 
+from meshflow.interpreter.byte_code import loads_none
+
 _EXPLICIT_CALLS = ("CALL", "CALL_KW", "CALL_FUNCTION_EX")
 _CALLS = (*_EXPLICIT_CALLS, "SEND")
 _ATTRIBUTE_LOADS = ("LOAD_ATTR", "LOAD_METHOD", "LOAD_SUPER_ATTR")
@@ -146,7 +148,7 @@ class ControlFlow:
         """Whether only `.result()` or `await` follows in the statement."""
         for step in map(self.steps.__getitem__, range(index + 1, len(self.steps))):
             is_result = step.opname in ("LOAD_METHOD", "LOAD_ATTR") or (step.opname.endswith("CALL") and not step.arg)
-            is_await = step.opname in _AWAITS or (step.opname == "LOAD_CONST" and step.argval is None)
+            is_await = step.opname in (*_AWAITS, "PUSH_NULL") or loads_none(step)
             if not (is_result or is_await or step.opname == "EXTENDED_ARG"):
                 return step.opname == "POP_TOP"
         return False
