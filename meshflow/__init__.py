@@ -3,6 +3,7 @@
 Public names are imported when they are first used, so `import meshflow` is fast.
 """
 
+import sys
 from importlib import import_module
 from typing import TYPE_CHECKING
 
@@ -181,6 +182,8 @@ _NAMES = {
 
 _HOMES = {name: f"{__name__}.{module}" for module, names in _NAMES.items() for name in names.split()}
 
+if hasattr(sys, "get_lazy_imports") and sys.get_lazy_imports() == "all":
+    raise ImportError("MeshFlow does not work if all imports are lazy; unset PYTHON_LAZY_IMPORTS and -X lazy_imports")
 
 find_earlier_names()
 

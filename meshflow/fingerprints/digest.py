@@ -13,8 +13,8 @@ Invariants:
 1. Equal digests mean equal code and equal values. The opposite is not always true: in case of doubt, something counts
    as changed.
 2. The order of a set, memory addresses, and the identity of objects make no difference.
-3. Nothing is imported or executed for this. An object that cannot be examined is represented by its type, and by the
-   file of the module that contains it.
+3. Nothing but lazy imports is imported or executed for this. An object that cannot be examined is represented by its
+   type, and by the file of the module that contains it.
 """
 
 import dis
@@ -32,7 +32,7 @@ from types import CodeType, FunctionType, GetSetDescriptorType, MemberDescriptor
 from typing import Any, NamedTuple, TypeVar
 
 from meshflow.hashes import blake2b
-from meshflow.interpreter import annotations, byte_code
+from meshflow.interpreter import annotations, byte_code, lazy_imports
 from meshflow.interpreter.loaded_modules import file_of, module_paths
 from meshflow.moved import stored_as
 from meshflow.pickling import arrays, module_variables, random_streams, reducers, run_data
@@ -455,6 +455,7 @@ def _used_globals(function: FunctionType) -> list[object]:
         if name in _DYNAMIC_LOOKUPS and name not in namespace:
             found += _globals(namespace, sorted(namespace))
         for attribute in attributes:
+            lazy_imports.resolve(namespace, [name])
             value = namespace.get(name)
             if not isinstance(value, ModuleType) or _installed_name(value) or attribute not in vars(value):
                 break
@@ -471,10 +472,13 @@ def _stable_value(value: object) -> object:
     """What counts of a global whose state does not reach the task."""
     if random_streams.is_unseeded(value):
         return "no seed"
+    if type(value) is lazy_imports.PLACEHOLDER:  # Its import has failed.
+        return repr(value)
     return value if isinstance(value, _PARTS) else module_variables.library_reference(value) or value
 
 
-def _globals(namespace: Mapping[str, object], names: Sequence[str]) -> list[tuple[str, object]]:
+def _globals(namespace: dict[str, object], names: Sequence[str]) -> list[tuple[str, object]]:
+    lazy_imports.resolve(namespace, names)
     file = str(namespace.get("__file__") or "")
     values = [(name, namespace[name]) for name in names if name in namespace and name not in _IGNORED_MODULE_ATTRIBUTES]
     values = [(name, _stable_value(value)) for name, value in values]

@@ -8,7 +8,7 @@ from operator import is_
 from types import FunctionType, ModuleType
 from typing import Any
 
-from meshflow.interpreter import byte_code, outline
+from meshflow.interpreter import byte_code, lazy_imports, outline
 from meshflow.interpreter.loaded_modules import file_of, is_installed
 from meshflow.interpreter.outline import Outline
 from meshflow.system import file_times
@@ -77,11 +77,14 @@ def uses_subclasses() -> bool:
 def used_globals(function: FunctionType) -> list[tuple[dict[str, Any], str]]:
     """The globals that a function mentions, also those of the user's modules that it uses; each as table and name."""
     names = dict.fromkeys(name for code in byte_code.nested(function.__code__) for name in code.co_names)
+    lazy_imports.resolve(function.__globals__, names)
     values = [*map(function.__globals__.get, names)]
     for cell in function.__closure__ or ():
         with suppress(ValueError):  # It is empty.
             values.append(cell.cell_contents)
     own = [vars(each) for each in values if issubclass(type(each), ModuleType) and is_own(each)]
+    for table in own:
+        lazy_imports.resolve(table, names)
     return [(table, name) for table in (function.__globals__, *own) for name in names if name in table]
 
 

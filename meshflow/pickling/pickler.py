@@ -29,7 +29,7 @@ from weakref import WeakKeyDictionary, WeakSet
 import cloudpickle
 
 from meshflow.errors import PickleFailed
-from meshflow.interpreter import annotations, byte_code
+from meshflow.interpreter import annotations, byte_code, lazy_imports
 from meshflow.interpreter.loaded_modules import spec_of, variable
 from meshflow.moved import stored_as
 from meshflow.pickling import (
@@ -310,6 +310,7 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             **dict.fromkeys((WindowsPath, NodePath), reduce_path),
             **dict.fromkeys((NewType, ParamSpec, TypeVarTuple), reducers.reduce_typing),
             **({typing.ForwardRef: reducers.reduce_reference} if annotations.ARE_LAZY else {}),
+            **({lazy_imports.PLACEHOLDER: lazy_imports.reduce_placeholder} if lazy_imports.PLACEHOLDER else {}),
         },
         *cloudpickle.Pickler.dispatch_table.maps,
     )
@@ -448,6 +449,7 @@ class FunctionPickler(_Pickler):
             if isinstance(obj, FunctionType) and not reducers.is_dispatching(obj):
                 names = reduced[2][1]["__globals__"]
                 names |= _dynamic_globals(obj)
+                lazy_imports.resolve(names, [*names])
                 module_variables.replace_singletons(names, _can_be_pickled)
                 values = [*names.values(), *random_streams.captured_values(obj)]
             self.generators.update((id(each), each) for value in values for each in random_streams.generators_in(value))

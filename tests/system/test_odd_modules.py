@@ -160,3 +160,51 @@ def test_a_module_that_calls_its_own_function_at_its_import_does_not_multiply(me
         [sys.executable, "main.py"], cwd=mesh.work, env=mesh.environment, capture_output=True, text=True
     )
     assert ("cannot call its own functions" in ended.stderr, imports.read_text()) == (True, ".."), ended.stderr
+
+
+LAZY = """
+lazy import offsets
+lazy import not_installed
+lazy from factors import FACTOR
+import helper
+from meshflow import task, workflow
+
+@task(cache=True)
+def own(): return offsets.OFFSET * FACTOR
+
+@task(cache=True)
+def indirect(): return helper.scale()
+
+@task
+def show(*values): print("values", *values)
+
+@workflow
+def flow(): show(own(), indirect())
+"""
+
+
+@pytest.mark.skipif(sys.version_info < (3, 15), reason="there are no lazy imports")
+def test_cached_tasks_follow_edits_behind_lazy_imports(mesh: RealMesh, tmp_path: Path) -> None:
+    (tmp_path / "flow.py").write_text(LAZY)
+    (tmp_path / "helper.py").write_text(
+        "lazy import scales, not_installed\ndef scale(is_odd=False): return not_installed.x if is_odd else scales.SCALE"
+    )
+    for offset, factor, scale, ran in ((1, 2, 3, 3), (1, 2, 3, 1), (10, 2, 3, 2), (10, 20, 30, 3)):
+        (tmp_path / "offsets.py").write_text(f"OFFSET = {offset}")
+        (tmp_path / "factors.py").write_text(f"FACTOR = {factor}")
+        (tmp_path / "scales.py").write_text(f"SCALE = {scale}")
+        done = mesh.cli("run", str(tmp_path / "flow.py"))
+        assert f"values {offset * factor} {scale}\n" in done.stdout, done.stdout + done.stderr
+        assert f"({ran} ran," in done.stdout + done.stderr
+
+
+@pytest.mark.skipif(sys.version_info < (3, 15), reason="there are no lazy imports")
+def test_a_lazy_import_of_a_task_that_fails_is_named(mesh: RealMesh, tmp_path: Path) -> None:
+    (tmp_path / "flow.py").write_text(LAZY.replace("import helper", ""))
+    assert "No module named 'factors'" in mesh.cli("run", str(tmp_path / "flow.py")).stderr
+
+
+@pytest.mark.skipif(sys.version_info < (3, 15), reason="there are no lazy imports")
+def test_making_all_imports_lazy_is_refused() -> None:
+    command = [sys.executable, "-X", "lazy_imports=all", "-c", "import meshflow; meshflow.task"]
+    assert "unset PYTHON_LAZY_IMPORTS" in subprocess.run(command, capture_output=True, text=True).stderr
