@@ -2,7 +2,7 @@
 #   podman build -t meshflow .        or: docker build -t meshflow -f Containerfile .
 
 # Any image with sh, libstdc++, and a python3 of 3.11 or later that has venv.
-ARG BASE=docker.io/library/python:3.12-slim
+ARG BASE=docker.io/library/python:3.15-slim
 
 FROM $BASE AS build
 ARG EXTRAS=numpy,volumes,web

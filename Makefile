@@ -1,4 +1,4 @@
-# Everything a developer does, by name. `make` alone lists it. Needs only Python 3.11 or later, with its venv module.
+# Everything a developer does, by name. `make` alone lists it. Needs only Python (3.15; at least 3.11), with its venv module.
 
 VENV := .venv
 BIN := $(VENV)/bin
@@ -19,7 +19,7 @@ MAKEFLAGS += --no-print-directory
 export PYTHONDONTWRITEBYTECODE :=
 
 # The newest version is taken. Of 3.11, the system's comes first: distributions optimize their builds, and pyenv does not.
-PYTHONS := $(or $(PYTHON),python3.14 python3.13 python3.12 /usr/bin/python3.11 python3.11 python3)
+PYTHONS := $(or $(PYTHON),python3.15 python3.14 python3.13 python3.12 /usr/bin/python3.11 python3.11 python3)
 
 # Commands are tried, not only looked for: a launcher of a version manager may stand in the path without that version.
 find_python = for each in $(PYTHONS); do \
@@ -27,7 +27,7 @@ find_python = for each in $(PYTHONS); do \
 	done
 
 .DEFAULT_GOAL := help
-.PHONY: help setup run lint check unit test long coverage durations quick extras libraries system sim chaos bench figures docs build clean
+.PHONY: help setup run lint check unit test long coverage durations quick older extras libraries system sim chaos bench figures docs build clean
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z]+:.*## / { printf "  make %-10s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -87,9 +87,16 @@ quick: $(VENV)/.test ## Run the quick tests and the examples, for example on ano
 	@$(PYTEST) $(PARALLEL) -m "not system" $(addprefix --ignore ,$(NOT_QUICK))
 	@$(PYTEST) $(PARALLEL) $(QUICK_SYSTEM)
 
+# Stored runs contain the byte code of their Python, and the first releases work only on 3.11.
+older: $(VENV)/.test ## On Python 3.11 (VENV=... PYTHON=...), run the system tests of old stores, old releases and h5py
+	@$(call install,$(OLDER_EXTRAS))
+	@$(PYTEST) $(PARALLEL) -m older_python $(addprefix --long-share=,$(LONG_SHARE))
+
+# These have no build for Python 3.15.
+OLDER_EXTRAS := 'h5py; python_version < "3.15"' 'onnxruntime; python_version < "3.15"' safetensors
 # tests/costs has the counts of this pandas.
-EXTRAS := duckdb h5py netCDF4 onnxruntime pandas==3.1.2 pillow polars pyarrow pydantic-settings python-dotenv \
-	safetensors scikit-learn xarray zarr
+EXTRAS := $(OLDER_EXTRAS) duckdb netCDF4 pandas==3.1.2 pillow polars pyarrow pydantic-settings python-dotenv \
+	scikit-learn xarray zarr
 
 extras: $(VENV)/.test ## Install pandas, scikit-learn, xarray and other small libraries without which some tests skip
 	@$(call install,$(EXTRAS))

@@ -7,6 +7,7 @@ that the test does not apply, and that there is nothing to install.
 import os
 import re
 import shutil
+import sys
 from collections import Counter
 from collections.abc import Generator, Iterable
 from dataclasses import dataclass
@@ -20,6 +21,7 @@ from tests.patience import IS_STRESS
 REMEDIES = {
     "MESHFLOW_LONG": "MESHFLOW_LONG=1 make test",
     "MESHFLOW_STRESS": "MESHFLOW_STRESS=1 make test, as CI does",
+    "Python 3.11": "make older VENV=build/python3.11 PYTHON=python3.11",
     "another Python": "put a second minor version into PATH, such as python3.14",
     "apptainer": "install apptainer from conda-forge",
     "bash": "apt install bash",
@@ -56,6 +58,8 @@ REMEDIES = {
 }
 """`{what a test may need: how to get it}`."""
 
+_OLDER_LIBRARIES = frozenset({"h5py", "onnxruntime"})
+"""They have no build for Python 3.15."""
 _LARGE_LIBRARIES = frozenset({"astropy", "cv2", "jax", "matplotlib", "numba", "torch"})
 
 
@@ -67,6 +71,8 @@ def needs(thing: str, detail: str = "") -> str:
 
 def needs_library(module: str) -> str:
     """The reason to skip a test that cannot import this module."""
+    if module in _OLDER_LIBRARIES and sys.version_info >= (3, 15):
+        return needs("Python 3.11", f"{module} is not installed")
     is_large = module.partition(".")[0] in _LARGE_LIBRARIES
     return needs("large libraries" if is_large else "small libraries", f"{module} is not installed")
 

@@ -18,7 +18,7 @@ jobs:
     timeout-minutes: 90
     # Several hosts need root and namespaces, and .ci/run installs the packages of Debian.
     container:
-      image: python:3.11-bookworm
+      image: python:3.15-bookworm
       options: --privileged --init --shm-size 4g
     steps:
       - uses: actions/checkout@v4

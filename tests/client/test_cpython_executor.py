@@ -26,7 +26,7 @@ from meshflow.pickling import pickler
 from tests.skips import LONG, needs
 from tests.system.real_mesh import local_mesh
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.older_python]
 
 PACKAGE = "test_concurrent_futures"
 OF_THE_SYSTEM = Path(f"/usr/lib/python{sys.version_info.major}.{sys.version_info.minor}/test")

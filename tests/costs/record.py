@@ -9,7 +9,7 @@ from tests.costs.counting import Counts
 
 FILE = Path(__file__).with_name("counts.json")
 
-PYTHON = (3, 11)
+PYTHON = (3, 15)
 """Other versions make other calls, for example none for a comprehension."""
 
 MAX_RISE = 0.02

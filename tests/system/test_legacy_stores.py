@@ -14,7 +14,7 @@ from tests.archives import unpack
 from tests.system.conftest import MakeMesh
 from tests.system.real_mesh import RealMesh, finish, printed
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.older_python]
 
 SUMS, SCAN, CLASSIC, LATER, SCHEDULE = (
     *("623227d25d02249ffe6acb22", "b01269f0ba33a47c0f9b9114", "e9a2d41325451de1ae5221f1"),

@@ -8,7 +8,7 @@ from meshflow.errors import UsageError
 from meshflow.protocol.records import State
 from tests.system.conftest import MakeMesh
 from tests.system.real_mesh import RealMesh, finish
-from tests.system.releases import OUTDATED_RELEASES, source_of, using
+from tests.system.releases import OUTDATED_RELEASES, marks_of, source_of, using
 
 pytestmark = pytest.mark.system
 
@@ -16,7 +16,7 @@ REFUSAL = "nodes of an older MeshFlow cannot work with this version (old on "
 STEPS = "stop them all (meshflow stop NODE, or meshflow down), upgrade MeshFlow there, and start them again"
 
 
-@pytest.fixture(scope="module", params=OUTDATED_RELEASES)
+@pytest.fixture(scope="module", params=[pytest.param(commit, marks=marks_of(commit)) for commit in OUTDATED_RELEASES])
 def source(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
     return source_of(request.param, tmp_path_factory.mktemp("outdated"))
 

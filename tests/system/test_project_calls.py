@@ -64,6 +64,7 @@ def call(project: Project, source: str, *, on_other=None, host="home"):  # noqa:
 
 @pytest.mark.parametrize("options", ["", "cache=True", "here=True"])
 @pytest.mark.parametrize("copy", [None, OUTDATED], ids=["no folder", "outdated copy"])
+@pytest.mark.older_python  # For h5py.
 def test_idioms_give_what_they_give_in_the_program(project, copy, options):  # noqa: F811
     idioms = USING_FILES | WITHOUT_FILES
     source = "".join(

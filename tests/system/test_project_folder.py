@@ -162,6 +162,7 @@ def reference(mesh):
     return project, json.loads(project.python("flow.py", "plain")), project.files()
 
 
+@pytest.mark.older_python  # For h5py.
 @pytest.mark.parametrize("way", ["run", "client", "schedule", "no folder", "outdated copy"])
 def test_idioms_give_what_they_give_in_the_shell(reference, way):
     project, results, files = reference

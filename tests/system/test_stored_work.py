@@ -21,7 +21,7 @@ from tests.patience import PATIENCE_S
 from tests.skips import LONG
 from tests.stored_workflows import write_workflows
 from tests.system.real_mesh import DEFAULT_QUEUES, RealMesh, eventually, finish, printed
-from tests.system.releases import source_of, using
+from tests.system.releases import marks_of, source_of, using
 
 pytestmark = pytest.mark.system
 
@@ -162,7 +162,11 @@ def check_sums(run: RunHandle, scan: int, format: int) -> None:
 # If a failure stopped a caller, earlier formats stored this false note, which a retry repeats.
 @pytest.mark.filterwarnings("ignore:A task may have cleaned up in its own code, at line .* of (dataclasses|reprlib).py")
 @pytest.mark.parametrize(
-    ("commit", "format"), [*RELEASES.items(), *(pytest.param(*each, marks=LONG) for each in BETWEEN.items())]
+    ("commit", "format"),
+    [
+        *(pytest.param(commit, format, marks=marks_of(commit)) for commit, format in RELEASES.items()),
+        *(pytest.param(commit, format, marks=[LONG, *marks_of(commit)]) for commit, format in BETWEEN.items()),
+    ],
 )
 def test_all_stored_work_runs(mesh: RealMesh, commit: str, format: int) -> None:
     pytest.importorskip("nbclient")
@@ -217,7 +221,7 @@ def test_runs_that_0_3_0_could_not_load_can_be_retried(mesh: RealMesh) -> None:
 
     for scan, schedule in enumerate(stored.values(), 1):
         failed = runs_of(client, schedule)[0]
-        assert "'Snapshot' object has no attribute 'foreign'" in failed.reason
+        assert "Snapshot' object has no attribute 'foreign'" in failed.reason
         for options in ([], ["--same-code"]):
             retried = mesh.cli("retry", failed.id, *options)
             assert retried.returncode == 0, retried.stderr

@@ -500,6 +500,7 @@ def said(run: RunHandle) -> str:
 
 
 @pytest.mark.parametrize("copies", [True, False])
+@pytest.mark.older_python
 def test_the_sources_of_an_hdf5_input_are_inputs(submit: Submit, lab: Path, copies: bool) -> None:
     h5py = pytest.importorskip("h5py")
     with h5py.File(lab / "raw/master.h5", "w") as file:

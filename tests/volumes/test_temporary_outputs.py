@@ -255,6 +255,7 @@ def test_retry_of_a_run_that_ended_while_it_made_a_file_again_mixes_no_versions(
     assert lab.run(flow) == {}
 
 
+@pytest.mark.older_python
 def test_hdf5_output_that_leads_to_a_temporary_file_is_refused(lab):
     h5py = pytest.importorskip("h5py")
 
