@@ -135,6 +135,7 @@ clean: ## Remove .venv and all that was built or cached
 	rm -rf $(VENV) build dist *.egg-info .coverage .hypothesis .mypy_cache .pytest_cache .ruff_cache
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
+# By its real path, because some tests act as other users, who cannot follow a link in the home folder.
 $(VENV)/bin/python:
 	@python=$$($(find_python)); \
 	if [ -z "$$python" ]; then \
@@ -143,7 +144,7 @@ $(VENV)/bin/python:
 		exit 1; \
 	fi; \
 	echo "making $(VENV) with $$($$python --version); then what is needed is fetched, which takes a minute"; \
-	$$python -m venv $(VENV)
+	"$$($$python -c 'import os, sys; print(os.path.realpath(sys.executable))')" -m venv $(VENV)
 
 # By its folder, not by a finder, which type checkers of programs do not follow.
 EDITABLE := --config-settings editable_mode=compat
