@@ -5,6 +5,7 @@ Invariants:
 2. A server that no longer answers causes an error, and the next step opens a new connection.
 """
 
+import inspect
 import os
 import re
 from collections.abc import Mapping
@@ -70,7 +71,17 @@ def _with_host_key_check(url: str, options: Mapping[str, Any]) -> dict[str, Any]
     file = os.path.expanduser(own.pop("known_hosts", USER_FILE))
     if not (accepts_new := own.get("host_key_policy") != "reject"):
         del own["host_key_policy"]  # With it, fsspec would reject known hosts too.
-    return own | {"transport_factory": KnownHost(host, port, file, accepts_new)}
+    return _without_check_of_fsspec() | own | {"transport_factory": KnownHost(host, port, file, accepts_new)}
+
+
+def _without_check_of_fsspec() -> dict[str, Any]:
+    """Newer versions read `known_hosts` too. They fail at a line with `@`, and warn of hosts that are known."""
+    from fsspec.implementations.sftp import SFTPFileSystem
+    from paramiko import AutoAddPolicy
+
+    if "known_hosts" not in inspect.signature(SFTPFileSystem.__init__).parameters:
+        return {}
+    return {"known_hosts": os.devnull, "host_key_policy": AutoAddPolicy}
 
 
 def close_filesystem(fs: Any) -> None:
