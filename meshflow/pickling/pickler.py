@@ -22,7 +22,7 @@ from importlib.util import find_spec
 from operator import attrgetter, itemgetter
 from pathlib import PosixPath, WindowsPath
 from traceback import walk_stack
-from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
+from types import BuiltinFunctionType, CodeType, FunctionType, GetSetDescriptorType, ModuleType
 from typing import IO, TYPE_CHECKING, Any, ClassVar, NamedTuple, NewType, ParamSpec, TypeVar, TypeVarTuple
 from weakref import WeakKeyDictionary, WeakSet
 
@@ -307,6 +307,7 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         {
             functools._lru_cache_wrapper: reducers.reduce_cached,
             functools.cached_property: reducers.reduce_cached_property,
+            GetSetDescriptorType: reducers.reduce_descriptor,
             **dict.fromkeys((WindowsPath, NodePath), reduce_path),
             **dict.fromkeys((NewType, ParamSpec, TypeVarTuple), reducers.reduce_typing),
             **({typing.ForwardRef: reducers.reduce_reference} if annotations.ARE_LAZY else {}),

@@ -145,6 +145,14 @@ def reduce_annotated(value: Any, reduce: Callable[[Any], Any]) -> Any:
             value.__annotate__ = evaluate
 
 
+def reduce_descriptor(descriptor: Any) -> tuple[Any, ...]:
+    """Pickles an attribute that is implemented in C. The annotations of a method bring all attributes of its class.
+    From Python 3.15 on, `__weakref__` is shared by all classes, and cannot be looked up. No annotation needs it."""
+    if descriptor.__objclass__ is object and descriptor.__name__ == "__weakref__":
+        return type(None), ()
+    return getattr, (descriptor.__objclass__, descriptor.__name__)
+
+
 def reduce_module(module: ModuleType) -> tuple[Any, ...] | None:
     """Pickles a module of a library's own class: by its name, like `torch.backends.cudnn`, or as an attribute of
     another module, like `torch.ops.aten`. None: it cannot be found in these ways."""

@@ -1,6 +1,7 @@
 """What `explain` shows of a task that runs, and what a timeout keeps of it."""
 
 import json
+import re
 import socket
 
 import pytest
@@ -82,7 +83,8 @@ def test_timeout_keeps_the_stack_of_a_task_in_compiled_code(calm: RealMesh) -> N
     assert finish(run) is State.FAILED
     reason = run.explain("parse")
     assert reason.text.endswith("ran longer than its timeout of 3 s")
-    assert [line.split()[-1] for line in reason.traceback.splitlines()] == ["last):", "parse", "backtrack", "match"]
+    functions = [line.split()[-1] for line in reason.traceback.splitlines()]
+    assert functions == ["last):", "parse", "backtrack", re.match.__name__]
 
 
 def test_timeout_of_a_command_names_its_programs(calm: RealMesh) -> None:
