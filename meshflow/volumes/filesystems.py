@@ -14,7 +14,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from meshflow.system.node_paths import local_name, with_slashes
-from meshflow.volumes.known_hosts import USER_FILE, KnownHost
+from meshflow.volumes.known_hosts import USER_FILE, KnownHost, accepting_policy
 from meshflow.volumes.local_folder import LocalFolder
 from meshflow.volumes.volume import Volume
 
@@ -77,11 +77,10 @@ def _with_host_key_check(url: str, options: Mapping[str, Any]) -> dict[str, Any]
 def _without_check_of_fsspec() -> dict[str, Any]:
     """Newer versions read `known_hosts` too. They fail at a line with `@`, and warn of hosts that are known."""
     from fsspec.implementations.sftp import SFTPFileSystem
-    from paramiko import AutoAddPolicy
 
     if "known_hosts" not in inspect.signature(SFTPFileSystem.__init__).parameters:
         return {}
-    return {"known_hosts": os.devnull, "host_key_policy": AutoAddPolicy}
+    return {"known_hosts": os.devnull, "host_key_policy": accepting_policy()}
 
 
 def close_filesystem(fs: Any) -> None:

@@ -143,6 +143,14 @@ class KnownHost:
                         yield _Entry(marker, kind, key, file, number)
 
 
+def accepting_policy() -> type:
+    """The policy for paramiko's own check, which follows that of `KnownHost`. It neither writes nor warns."""
+    import paramiko
+
+    policy: type = paramiko.AutoAddPolicy
+    return policy
+
+
 def _kind_of_key(algorithm: str) -> str:
     return "ssh-rsa" if algorithm.startswith("rsa-sha2-") else algorithm
 

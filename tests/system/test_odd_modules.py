@@ -201,6 +201,7 @@ def test_cached_tasks_follow_edits_behind_lazy_imports(mesh: RealMesh, tmp_path:
 @pytest.mark.skipif(sys.version_info < (3, 15), reason="there are no lazy imports")
 def test_a_lazy_import_of_a_task_that_fails_is_named(mesh: RealMesh, tmp_path: Path) -> None:
     (tmp_path / "flow.py").write_text(LAZY.replace("import helper", ""))
+    (tmp_path / "offsets.py").write_text("OFFSET = 1")
     assert "No module named 'factors'" in mesh.cli("run", str(tmp_path / "flow.py")).stderr
 
 
