@@ -22,7 +22,7 @@ from meshflow.network.limits import TransportSettings
 from meshflow.network.mesh_key import MeshKey
 from meshflow.network.problems import MessageTooLarge, OutOfSockets, Unreachable
 from meshflow.network.routes import routing_id
-from meshflow.network.sockets import Context, open_context
+from meshflow.network.sockets import Context, has_message, open_context
 from meshflow.protocol.member import Destination, Endpoints
 from meshflow.protocol.messages import Message
 from meshflow.protocol.wire import decode_message, encode_message
@@ -189,7 +189,9 @@ class ClientConnection:
 
     def _read(self) -> bytes | None:
         for dealer in self._dealers:
-            with suppress(zmq.Again):
+            if not has_message(dealer.socket):
+                continue
+            with suppress(zmq.Again):  # The connection has just broken.
                 frames = dealer.socket.recv_multipart(zmq.NOBLOCK)
                 if not dealer.take_greeting(frames):
                     return frames[-1] if len(frames) == _ANSWER_FRAMES else b""

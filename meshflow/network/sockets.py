@@ -12,7 +12,6 @@ import enum
 import operator
 import struct
 from collections.abc import Iterable
-from contextlib import suppress
 from functools import reduce
 from itertools import count
 
@@ -26,6 +25,8 @@ Socket = zmq.Socket[bytes]
 Context = zmq.Context[Socket]
 
 _ZAP_DOMAIN = b"meshflow"
+
+_READABLE = int(zmq.POLLIN)  # Combining members of an enumeration takes longer.
 
 _FRAMING_BYTES = 1024
 """An upper limit for the bytes that CURVE adds to a message. ZeroMQ checks the size of the encrypted message."""
@@ -100,6 +101,15 @@ def _ms(seconds: float) -> int:
     return max(1, round(seconds * 1000))
 
 
+def has_message(socket: Socket) -> bool:
+    """Whether a message can be received at once.
+
+    Ask this before receiving in a user's thread. While it raises `zmq.Again`, pyzmq's build for the stable ABI (Python
+    3.12 and later) discards the exception of a signal handler, and so loses Ctrl-C.
+    """
+    return bool(int(socket.getsockopt(zmq.EVENTS)) & _READABLE)
+
+
 class SocketEvent(enum.IntEnum):
     """An event from the monitor of a socket."""
 
@@ -157,9 +167,9 @@ class Monitor:
 
     def read(self) -> tuple[SocketEvent, int] | None:
         """The next event and its value; None if there is none at the moment."""
-        with suppress(zmq.Again):
-            return event_of(self.socket.recv_multipart(zmq.NOBLOCK)) or self.read()
-        return None
+        if not has_message(self.socket):
+            return None
+        return event_of(self.socket.recv_multipart(zmq.NOBLOCK)) or self.read()
 
     def close(self) -> None:
         """Stop watching. Must be called before the watched socket is closed."""

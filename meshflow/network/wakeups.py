@@ -15,9 +15,7 @@ from collections.abc import Callable
 
 import zmq
 
-from meshflow.network.sockets import Socket
-
-_READABLE = int(zmq.POLLIN)  # Combining members of an enumeration takes longer.
+from meshflow.network.sockets import Socket, has_message
 
 Handler = Callable[[list[bytes]], None]
 """Gets the frames of one message. It closes no sockets."""
@@ -70,7 +68,7 @@ class Wakeups:
     def has_more(self) -> bool:
         """Whether there are messages that the descriptor may not signal."""
         for socket in list(self._awake):
-            if int(socket.getsockopt(zmq.EVENTS)) & _READABLE:
+            if has_message(socket):
                 return True
             del self._awake[socket]
         return False

@@ -1,6 +1,7 @@
 """The end of a client: what it gets, and how soon it says that it gets nothing."""
 
 import os
+import signal
 import socket
 import time
 import warnings
@@ -41,6 +42,31 @@ def test_receive_returns_none_after_timeout(loopback: Loopback) -> None:
     assert line.receive(0.05) is None
     assert line.receive(0.0) is None
     assert time.monotonic() - started_at >= 0.05
+
+
+def test_no_interrupt_is_lost_while_a_client_looks_for_messages(loopback: Loopback) -> None:
+    line = loopback.line(loopback.node().address)
+    line.receive(0.05)
+    raised = []
+
+    def interrupt(*_):
+        raised.append(True)
+        raise KeyboardInterrupt
+
+    def receive_until_interrupted():
+        raised.clear()
+        signal.setitimer(signal.ITIMER_PROF, 0.001)
+        while not raised:
+            line.receive(0.0)
+
+    before = signal.signal(signal.SIGPROF, interrupt)
+    try:
+        for _ in range(60):
+            with pytest.raises(KeyboardInterrupt):
+                receive_until_interrupted()
+    finally:
+        signal.setitimer(signal.ITIMER_PROF, 0)
+        signal.signal(signal.SIGPROF, before)
 
 
 def test_refused_connection_raises_immediately(loopback: Loopback) -> None:

@@ -289,13 +289,13 @@ def test_ctrl_c_leaves_the_run_and_a_busy_mesh_looks_at_files(laptop: Laptop, ho
     folder = _survey(laptop, hosts["lab1"])
     laptop.write("busy.py", BUSY)
     survey = json.loads(laptop.run("meshflow runs -o json")[0])["items"][0]["id"]
-    with laptop.start("meshflow submit busy.py --follow") as follower:
-        assert follower.stdout is not None
-        assert any("asleep" in line for line in follower.stdout)
-        os.killpg(follower.pid, signal.SIGINT)
-        assert "the run continues" in follower.communicate(timeout=PATIENCE_S)[1]
     laptop.write("../plan.py", PLAN)
     try:
+        with laptop.start("meshflow submit busy.py --follow") as follower:
+            assert follower.stdout is not None
+            assert any("asleep" in line for line in follower.stdout)
+            os.killpg(follower.pid, signal.SIGINT)
+            assert "the run continues" in follower.communicate(timeout=PATIENCE_S)[1]
         assert "nothing to retry" in laptop.run(f"../plan.py {survey}", 1)[1]
         hosts["lab1"].run(f"sh -c 'echo other >{folder}/note.txt'")
         assert f"{folder}/note.txt has changed" in laptop.run(f"../plan.py {survey}")[0]
