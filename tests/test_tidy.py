@@ -96,12 +96,14 @@ THIRD_PARTY: dict[str, tuple[str, ...]] = {
     "pymongo": (
         *(
             f"store/mongo{part}.py"
-            for part in ("", "_collections", "_connection", "_errors", "_marker", "_pipeline", "_url")
+            for part in ("", "_collections", "_connection", "_errors", "_failover", "_marker", "_pipeline", "_url")
         ),
         "replication/admin.py",
     ),
     "gridfs": ("store/mongo_collections.py",),
-    "bson": tuple(f"store/mongo{part}.py" for part in ("", "_collections", "_encoding", "_errors", "_pipeline")),
+    "bson": tuple(
+        f"store/mongo{part}.py" for part in ("", "_collections", "_encoding", "_errors", "_failover", "_pipeline")
+    ),
     "zmq": ("network/",),
     "hiredis": ("keyspace/redis_port.py",),
     "lupa": ("keyspace/lua.py",),

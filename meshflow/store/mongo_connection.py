@@ -28,6 +28,7 @@ from meshflow.errors import StoreUnavailable, UsageError
 from meshflow.store.base import BUSY_S
 from meshflow.store.mongo_collections import Bson
 from meshflow.store.mongo_errors import translated_errors
+from meshflow.store.mongo_failover import FailoverListener
 from meshflow.store.mongo_url import DEFAULT_DATABASE, auth_source, options_of, redacted_url
 
 MAJORITY_MS = 20_000
@@ -66,6 +67,8 @@ class Connection:
         self._has_answered = False
         given = options_of(url)
         options = {name: value for name, value in _OPTIONS.items() if name.lower() not in given} | options
+        self._failover = FailoverListener()
+        options["event_listeners"] = [*(options.get("event_listeners") or ()), self._failover]
         try:
             self.client: pymongo.MongoClient[Bson] = pymongo.MongoClient(url, server_selector=self._select, **options)
             self.durable = self.client.get_database(
@@ -124,7 +127,8 @@ class Connection:
         is_direct = self.client.options.direct_connection and server.replica_set_name
         self._pinned.term = term = _term_of(server) if is_visible and not is_direct else None
         try:
-            yield term
+            with self._failover.using(server):
+                yield term
         finally:
             self._pinned.term = None
 

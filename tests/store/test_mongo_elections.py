@@ -3,13 +3,16 @@
 import signal
 import subprocess
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import Any
 
+import bson
 import pymongo
 import pytest
 from pymongo.errors import PyMongoError
+from pymongo.monitoring import CommandListener
 
 from meshflow.errors import StoreUnavailable
 from meshflow.protocol.records import Batch
@@ -17,6 +20,7 @@ from meshflow.protocol.requests import (
     Append,
     CreateRun,
     ExtendField,
+    GetBlob,
     GetField,
     PutBlob,
     ReadLog,
@@ -25,11 +29,12 @@ from meshflow.protocol.requests import (
     UpdateRun,
 )
 from meshflow.store import mongo_connection
-from meshflow.store.base import through_election
+from meshflow.store.base import NoPrimary, through_election
 from meshflow.store.memory import MemoryStore
 from meshflow.store.mongo import MongoStore
 from meshflow.store.mongo_connection import Connection
 from meshflow.store.rules import LARGE_BYTES
+from tests.patience import HANG_S, PATIENCE_S
 from tests.skips import STRESS, needs_program
 from tests.store.contract_base import OTHER, RUN, create, record
 from tests.store.contract_batches import EVERYTHING
@@ -52,6 +57,8 @@ BATCH: list[Request] = [
 ]
 COMMIT = 10
 """The number of the write that commits BATCH."""
+
+UNBUFFERED_BYTES = 30_000_000
 
 PARAMETERS = (
     "enableTestCommands=1",
@@ -163,6 +170,43 @@ def test_nothing_of_a_batch_outlives_its_rolled_back_beginning(
         # The third server may have chosen the frozen one as its source, and then there was no majority.
         replica_set.await_whole()
         assert_lost_whole_and_repeatable(store)
+
+
+class FreezeBeforeLargeCommand(CommandListener):
+    """Stops the process `server` once, when the driver is about to send more than the buffers of TCP take."""
+
+    server = None
+
+    def started(self, event):
+        if self.server is not None and len(bson.encode(event.command)) > UNBUFFERED_BYTES:
+            self.server.send_signal(signal.SIGSTOP)
+            self.server = None
+
+    def succeeded(self, event):
+        pass
+
+    def failed(self, event):
+        pass
+
+
+def test_an_election_ends_a_write_that_the_former_primary_does_not_read(replica_set):
+    """The driver cancels only commands that it has sent completely."""
+    content = bytes(UNBUFFERED_BYTES)
+    large = [PutBlob(OTHER, "large", content)]
+    freezer = FreezeBeforeLargeCommand()
+    options = {"socketTimeoutMS": 1000 * HANG_S, "event_listeners": [freezer]}
+    with closing(MongoStore(replica_set.url, database="unread", **options)) as store, ThreadPoolExecutor() as threads:
+        replica_set.await_whole()
+        through_election(lambda: store.perform(BEFORE))
+        primary = replica_set.servers[replica_set.await_whole()]
+        freezer.server = primary
+        try:
+            assert isinstance(threads.submit(store.perform, large).exception(PATIENCE_S), NoPrimary)
+        finally:
+            primary.send_signal(signal.SIGCONT)
+        replica_set.await_whole()
+        through_election(lambda: store.perform(large))
+        assert store.perform([GetBlob(OTHER, "large")]) == [content]
 
 
 def test_no_answer_rests_on_what_only_a_cut_off_primary_has(
