@@ -19,6 +19,12 @@ LOST_S = 60.0
 
 _CLOGGED_S = 3.5
 
+_CRAWLING_S = 0.25
+"""A round trip to the nearest other voter that is too long for a primary, because a batch needs several of them."""
+
+_LONGEST_GAP_S = 30.0
+"""Over a crawling link, a living replica may seem silent for so long."""
+
 _WHOLE = (ReplicaState.PRIMARY, ReplicaState.CURRENT)
 
 
@@ -120,6 +126,13 @@ def is_clogged(me: str, replicas: Sequence[Replica], held_s: float) -> bool:
     write has been confirmed for `held_s`. On a slow link, a primary keeps its place by its small heartbeats."""
     others = [each for each in replicas if each.has_vote and each.id != me]
     return held_s >= _CLOGGED_S and len(others) > 1 and all(each.silent_s < _CLOGGED_S for each in others)
+
+
+def is_crawling(me: str, replicas: Sequence[Replica], round_trip_s: float) -> bool:
+    """Whether the link of the primary `me` is so slow that the other voters would do better without it, although its
+    writes may still be confirmed. The quickest of them answers after `round_trip_s`; infinite: none does."""
+    others = [each for each in replicas if each.has_vote and each.id != me]
+    return round_trip_s >= _CRAWLING_S and len(others) > 1 and all(each.silent_s < _LONGEST_GAP_S for each in others)
 
 
 def may_leave(me: str, replicas: Sequence[Replica], members: Sequence[Member], store: str) -> bool:

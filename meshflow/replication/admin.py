@@ -1,5 +1,6 @@
 """The commands by which a replica set is read and changed, and the settings that decide how soon it recovers."""
 
+import math
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, NamedTuple
@@ -47,6 +48,8 @@ class SetView(NamedTuple):
     """Whether it has missed more than the others remember."""
     held_at: object = None
     """The last write that a majority has, if the server has later ones; None: it has none."""
+    round_trip_s: float = 0.0
+    """The recent average of the heartbeats to the quickest other voter that answers; infinite: none does."""
 
     @property
     def age(self) -> tuple[int, int]:
@@ -95,7 +98,10 @@ class Admin:
         times = status.get("optimes", {})
         confirmed = times.get("lastCommittedOpTime")
         held_at = None if confirmed == times.get("appliedOpTime") else confirmed
-        return SetView(replicas, config, bool(states), bool(status.get("tooStale")), held_at)
+        voters = [states.get(member["_id"], {}) for member in config["members"] if member["votes"]]
+        round_trips_s = [each["pingMs"] / 1000 for each in voters if each.get("health") and "pingMs" in each]
+        quickest_s = min(round_trips_s, default=math.inf)
+        return SetView(replicas, config, bool(states), bool(status.get("tooStale")), held_at, quickest_s)
 
     def found(self, name: str, first: Replica) -> None:
         """Make the server the only member of a new set."""

@@ -58,7 +58,8 @@ _SHUT_OFF_ROUNDS, _YIELD_S = 5, 120.0
 """A primary that seems shut off for so many rounds steps down, but not again soon: no other one may be better off."""
 
 _FOUND_S = 8.0
-"""Within this time, the nodes find a new primary, and no longer say that they lack the store."""
+"""Within this time, the other replicas and the nodes find a new primary. Until then, its writes may be held, and the
+nodes may say that they lack the store."""
 
 _SHARED = "another host seems to use its state folder; give it one of its own with MESHFLOW_STATE_DIR"
 
@@ -328,9 +329,12 @@ class ReplicaManager:
     def _is_shut_off(self, view: SetView, me: str, now: Situation) -> bool:
         if view.held_at is None or view.held_at != self._held_at:
             self._held_at, self._held_since = view.held_at, time.monotonic()
-        is_clogged = rules.is_clogged(me, view.replicas, time.monotonic() - self._held_since)
-        is_known = time.monotonic() >= self._followed_at + _FOUND_S
-        seems_so = is_clogged or (is_known and rules.is_shut_off(me, view.replicas, now.members))
+        known_at = self._followed_at + _FOUND_S
+        seems_so = (
+            rules.is_crawling(me, view.replicas, view.round_trip_s)
+            or rules.is_clogged(me, view.replicas, time.monotonic() - max(self._held_since, known_at))
+            or (time.monotonic() >= known_at and rules.is_shut_off(me, view.replicas, now.members))
+        )
         self._shut_off_count = self._shut_off_count + 1 if seems_so else 0
         if self._shut_off_count < _SHUT_OFF_ROUNDS or time.monotonic() < self._yielded_at + _YIELD_S:
             return False
@@ -343,7 +347,7 @@ class ReplicaManager:
         if not {ReplicaState.SILENT, ReplicaState.CURRENT} <= voters.keys():
             self._was_bypassed = False
             return False
-        if time.monotonic() < self._compare_at:
+        if time.monotonic() < self._compare_at or self._shut_off_count:  # Over a slow link, asking takes many rounds.
             return False
         self._compare_at = time.monotonic() + _COMPARE_S
         address, other = voters[ReplicaState.CURRENT].address, None

@@ -1,5 +1,6 @@
 """The rules that keep a replica set in repair."""
 
+import math
 import random
 
 import pytest
@@ -181,6 +182,20 @@ def test_a_primary_that_hears_no_other_server_is_replaceable_while_their_nodes_l
 )
 def test_a_primary_is_clogged_if_its_writes_reach_neither_of_two_living_replicas(replicas, held_s, is_clogged):
     assert rules.is_clogged("a", replicas, held_s) is is_clogged
+
+
+@pytest.mark.parametrize(
+    ("replicas", "round_trip_s", "is_crawling"),
+    [
+        (THREE, 0.35, True),
+        (THREE, 0.15, False),
+        ([THREE[0], replica("b", SILENT, silent_s=9.0), replica("c", SILENT, silent_s=12.0)], math.inf, True),
+        ([*THREE[:2], replica("c", SILENT, silent_s=40.0)], 0.35, False),
+        (THREE[:2], 0.35, False),
+    ],
+)
+def test_a_primary_is_crawling_if_neither_of_two_living_replicas_answers_quickly(replicas, round_trip_s, is_crawling):
+    assert rules.is_crawling("a", replicas, round_trip_s) is is_crawling
 
 
 @pytest.mark.parametrize(
