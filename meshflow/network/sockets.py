@@ -5,10 +5,13 @@ IMMEDIATE off     Messages to a peer wait while its connection is being opened. 
 ROUTER_HANDOVER   If a connection is opened again before the ROUTER has noticed the end of the old one, it replaces it.
 ROUTER_MANDATORY  An answer to a peer that is gone is refused, not dropped silently.
 MAXMSGSIZE        is checked before memory is allocated. If a message exceeds it, the sender is disconnected.
-HEARTBEAT_*       from both sides; otherwise a connection that was cut silently would stay for ever.
+HEARTBEAT_*       Otherwise a connection that was cut silently would stay for ever. Only DEALERs send them: libzmq
+                  4.3.5 aborts the process at a heartbeat on a replaced connection that has got late messages and ended.
+TCP_KEEPALIVE     with TCP_MAXRT: the same for a ROUTER.
 """
 
 import enum
+import math
 import operator
 import struct
 from collections.abc import Iterable
@@ -49,6 +52,10 @@ def open_router(context: Context, settings: TransportSettings, *, is_ipv6: bool)
     _set_up(router, settings, is_ipv6=is_ipv6)
     router.setsockopt(zmq.ROUTER_HANDOVER, 1)
     router.setsockopt(zmq.ROUTER_MANDATORY, 1)
+    router.setsockopt(zmq.TCP_KEEPALIVE, 1)
+    router.setsockopt(zmq.TCP_KEEPALIVE_IDLE, math.ceil(settings.heartbeat_s))
+    router.setsockopt(zmq.TCP_KEEPALIVE_INTVL, math.ceil(settings.heartbeat_s))
+    router.setsockopt(zmq.TCP_MAXRT, _ms(settings.heartbeat_timeout_s))
     router.setsockopt(zmq.CURVE_SERVER, 1)
     router.setsockopt(zmq.ZAP_DOMAIN, _ZAP_DOMAIN)
     router.setsockopt(zmq.ZAP_ENFORCE_DOMAIN, 1)  # Without a ZAP handler, this refuses all connections.
@@ -72,6 +79,9 @@ def dial(
         dealer.setsockopt(zmq.RECONNECT_IVL, _ms(settings.reconnect_s))
         dealer.setsockopt(zmq.RECONNECT_IVL_MAX, _ms(settings.max_reconnect_s))
         dealer.setsockopt(zmq.CONNECT_TIMEOUT, _ms(settings.connect_timeout_s))
+        dealer.setsockopt(zmq.HEARTBEAT_IVL, _ms(settings.heartbeat_s))
+        dealer.setsockopt(zmq.HEARTBEAT_TIMEOUT, _ms(settings.heartbeat_timeout_s))
+        dealer.setsockopt(zmq.HEARTBEAT_TTL, _ms(settings.heartbeat_timeout_s))
         dealer.setsockopt(zmq.CURVE_SERVERKEY, key.public.encode("ascii"))
         dealer.setsockopt(zmq.CURVE_PUBLICKEY, key.public.encode("ascii"))
         dealer.setsockopt(zmq.CURVE_SECRETKEY, key.secret.encode("ascii"))
@@ -91,9 +101,6 @@ def _set_up(socket: Socket, settings: TransportSettings, *, is_ipv6: bool) -> No
     socket.setsockopt(zmq.RCVHWM, settings.max_queued_messages)
     socket.setsockopt(zmq.MAXMSGSIZE, settings.max_message_bytes + _FRAMING_BYTES)
     socket.setsockopt(zmq.HANDSHAKE_IVL, _ms(settings.handshake_s))
-    socket.setsockopt(zmq.HEARTBEAT_IVL, _ms(settings.heartbeat_s))
-    socket.setsockopt(zmq.HEARTBEAT_TIMEOUT, _ms(settings.heartbeat_timeout_s))
-    socket.setsockopt(zmq.HEARTBEAT_TTL, _ms(settings.heartbeat_timeout_s))
     socket.setsockopt(zmq.IPV6, int(is_ipv6))
 
 

@@ -24,6 +24,7 @@ from meshflow.protocol.messages import Probe, ProbeAck
 from meshflow.protocol.wire import PROTOCOL_VERSION, ProtocolMismatch, encode_message
 from meshflow.testing.lab.nodes import free_port
 from tests.descriptors import baseline_descriptor_count, descriptor_count
+from tests.forking.popen import CHECKOUT
 from tests.network.loopback import HASTY, KEY, OTHER_KEY, SETTINGS, Loopback, node_id
 from tests.patience import PATIENCE_S, promised
 
@@ -406,3 +407,36 @@ def _greet(server: socket.socket) -> None:
         connection.settimeout(PATIENCE_S)
         while connection.recv(1000):
             pass
+
+
+_REPLACED_CONNECTION = """
+from contextlib import closing
+from dataclasses import replace
+from meshflow.network.client_connection import ClientConnection
+from meshflow.protocol.client_messages import AskStatus
+from tests.network.loopback import KEY, SETTINGS, Loopback, node_id
+
+with closing(Loopback()) as loopback:
+    node = loopback.node(settings=replace(SETTINGS, heartbeat_s=0.01))
+    connections = []
+    for number in (1, 2):
+        connections.append(ClientConnection(node_id(9), KEY, node.address, SETTINGS))
+        connections[-1].send(AskStatus(number))
+        loopback.expect(node, number)
+    old, new = connections
+    for _ in range(10):
+        old.send(AskStatus(0))
+        node.receive(10)
+        new.receive(0.01)
+    old.close()
+    new.receive(0.3)
+    new.send(AskStatus(3))
+    loopback.run(until=lambda: AskStatus(3) in loopback.messages(node))
+    new.close()
+"""
+
+
+def test_the_end_of_a_replaced_connection_does_not_abort_the_node() -> None:
+    """As the old tunnel of a laptop that has slept, it delivers late messages and then ends."""
+    done = subprocess.run([sys.executable, "-c", _REPLACED_CONNECTION], cwd=CHECKOUT, capture_output=True, text=True)
+    assert (done.returncode, done.stderr) == (0, "")
