@@ -134,14 +134,16 @@ def is_own(host: str) -> bool:
 
 def current_address(bound: Address, advertised: Sequence[str], seeds: Sequence[Address]) -> str:
     """The current address of a node that is bound to all interfaces and has announced these addresses before. The first
-    of them that still exists, or exists again, is kept. Otherwise, it is the one with a route to the seeds or to the
-    internet. If there is no route, for example without a network, it is the last one, because other interfaces, such as
-    those of containers, lead nowhere."""
+    of them that still exists, or exists again, is kept. Otherwise, it is the one with a route to the seeds, to the
+    internet, or to the network of a lost address, in this order. If there is no route, for example without a network,
+    it is the last one, because other interfaces, such as those of containers, lead nowhere."""
+    lost = []
     for address in advertised:
-        if is_own(parse_address(address).host):
+        if is_own(host := parse_address(address).host):
             return address
+        lost.append(host)
     family = socket.AF_INET6 if bound.is_ipv6 else socket.AF_INET
-    for host in _outgoing_hosts(chain((each.host for each in seeds), _DOCUMENTATION_HOSTS), family):
+    for host in _outgoing_hosts(chain((each.host for each in seeds), _DOCUMENTATION_HOSTS, lost), family):
         candidate = Address(host, bound.port)
         if not candidate.is_loopback and not candidate.is_any:
             return str(candidate)

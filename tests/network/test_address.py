@@ -183,6 +183,24 @@ def test_advertised_address_changes_only_when_it_is_gone_and_another_is_routable
     assert current_address(_ALL, [first, second], []) == first, "it is back"
 
 
+@pytest.mark.parametrize(
+    ("routes", "expected"),
+    [
+        ({"10.0.0.5": "10.0.0.6"}, "10.0.0.6"),
+        ({"10.0.0.5": "10.0.0.6", "192.0.2.1": "10.1.0.6"}, "10.1.0.6"),
+        ({}, "10.0.0.5"),
+    ],
+    ids=["no default route", "the default route comes first", "no network"],
+)
+def test_lost_address_is_replaced_by_the_new_one_in_its_network(
+    monkeypatch: pytest.MonkeyPatch, routes: dict[str, str], expected: str
+) -> None:
+    """The only peer is behind a tunnel, so the route to it is loopback."""
+    _Routing({"127.0.0.1": "127.0.0.1", **routes}, ["172.17.0.1"]).install(monkeypatch)
+    monkeypatch.setattr(module, "is_own", lambda _: False)
+    assert current_address(_ALL, ["tcp://10.0.0.5:7400"], [Address("127.0.0.1", 1)]) == f"tcp://{expected}:7400"
+
+
 def test_a_host_knows_its_own_addresses() -> None:
     assert is_own("127.0.0.1")
     assert not is_own("192.0.2.1")

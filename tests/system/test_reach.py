@@ -275,3 +275,15 @@ def test_a_node_leaves_its_gateway_when_its_firewall_is_opened(tmp_path):
         assert site.states() == {"desk": "alive", "gpu": "alive"}
         assert site.calls("gpu") == ["gpu", "True"]
         assert "completed" in site.sh("timeout 60 meshflow submit simple --wait")
+
+
+@LONG
+def test_the_tunnel_returns_when_the_first_host_gets_another_address(tmp_path):
+    """Its node was started before it had a peer, and the network has no default route."""
+    with open_site(tmp_path, only_ssh_open) as site:
+        set_firewall(site.desk, [])
+        assert "an ssh tunnel" in site.sh("meshflow up --slots 1 && meshflow up gpu --slots 1 --queues gpu")
+        site.lab.readdress(site.desk)
+        eventually(lambda: f"{site.desk.ip}:" in site.sh("meshflow nodes || true"), "the node has the new address")
+        assert site.calls("gpu") == ["gpu", "True"]
+        assert "started" not in site.sh("meshflow up")
