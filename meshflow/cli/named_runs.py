@@ -1,6 +1,9 @@
 """The runs that a command names. `@last` and the name of a workflow mean runs of the current project, if it has any.
 
-Invariant: a command names the folder of another project's run, unless it was given the id and only reads the run.
+Invariants:
+1. A command names the folder of another project's run, unless it was given the id and only reads the run.
+2. A command says so if the run that was probably meant is a temporary one (`temporary_runs.py`). It then does not act
+   on another project's run.
 """
 
 from collections.abc import Sequence
@@ -9,7 +12,7 @@ from typing import TYPE_CHECKING, cast
 
 import click
 
-from meshflow.cli.base import hint, selected_user
+from meshflow.cli.base import has_connect_option, hint, selected_user
 from meshflow.cli.output import one_line
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.protocol.records import RunRecord
@@ -23,9 +26,14 @@ if TYPE_CHECKING:
 FORMER = "from the store that this host had before it joined the mesh"
 
 
-def named_run(client: "Client", reference: str) -> "RunHandle":
-    """The run that a command reads. Only `selected_user` counts. Raises: as `Client.run`."""
+def named_run(client: "Client", reference: str, *, acts: bool = False) -> "RunHandle":
+    """The run that a command reads. Only `selected_user` counts. `acts`: the command also runs its code.
+
+    Raises: as `Client.run`, and:
+        UsageError: the command acts, and has found another project's run in place of a temporary one.
+    """
     run = _find_anywhere(client, reference)
+    _check_temporary_run(client, reference, run.record, acts=acts)
     if run.session is not client:
         hint(f"note: run {run.id} is {FORMER}")
     if reference in (LAST, run.name):
@@ -36,12 +44,13 @@ def named_run(client: "Client", reference: str) -> "RunHandle":
 def run_to_change(client: "Client", reference: str) -> RunRecord:
     """The same for a command that acts on the run.
 
-    Raises: as `Client.run`, and:
+    Raises: as `named_run`, and:
         UsageError: the run is not in the store of the mesh.
     """
     run = _find_anywhere(client, reference)
     if run.session is not client:
         raise UsageError(f"run {run.id} is {FORMER}, so it can only be read; start its workflow anew")
+    _check_temporary_run(client, reference, run.record, acts=True)
     _note_other_project(run.record, enclosing_folders()[:1])
     return run.record
 
@@ -74,6 +83,8 @@ def named_runs(client: "Client", reference: str) -> list[RunRecord]:
             chosen.append(record)
         else:
             hint(one_line(f"note: run {record.run} is left out, because it was started in {record.folders[0]}"))
+    if chosen:
+        _check_temporary_run(client, reference, chosen[0], acts=True)
     return chosen or [run_to_change(client, reference)]
 
 
@@ -109,6 +120,26 @@ def _find(client: "Client", reference: str, own: ProjectRun | None) -> RunRecord
 
         record = find_run_of_user(client, reference, user)
     return with_known_folders(client, [record])[0]
+
+
+def _check_temporary_run(client: "Client", reference: str, found: RunRecord, *, acts: bool) -> None:
+    mesh = client.config.settings.mesh
+    if not mesh.connect or has_connect_option():
+        return
+    from meshflow.cli.temporary_runs import has_newer_temporary_run
+
+    if not has_newer_temporary_run(mesh.name, reference, found):
+        return
+    text = one_line(
+        f"the last `meshflow run` in this project was temporary, so {reference} means run {found.run} ({found.name}) "
+        f"at {mesh.connect}"
+    )
+    if acts and {*found.folders}.isdisjoint(enclosing_folders()):
+        raise UsageError(
+            f"{text}, which is of another project; if you mean that run, give its id; otherwise repeat `meshflow run` "
+            f"with --debug, or with --connect {mesh.connect} to keep the run"
+        )
+    hint(f"note: {text}")
 
 
 def _note_other_project(record: RunRecord, own_folders: Sequence[str] = ()) -> None:

@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 from meshflow import Client
+from meshflow.cli.temporary_runs import mark_temporary_run
 from meshflow.ids import RunId
 from meshflow.protocol import wire
 from meshflow.protocol.graph import Placement, WorkflowSpec
@@ -109,6 +110,54 @@ def test_retry_names_the_folder_of_a_run_above_this_one(run, submit, mesh, tmp_p
     assert "another folder" not in run("retry", "--dry-run").stderr
     enter(tmp_path / "thesis/new", monkeypatch)
     assert f"another folder: {tmp_path}/thesis" in run("retry", "--dry-run").stderr
+
+
+@pytest.fixture
+def run_temporarily(run, tmp_path, monkeypatch):
+    """Leaves what `meshflow run` leaves in a folder if the settings name a mesh elsewhere, and stays there."""
+    monkeypatch.setenv("MESHFLOW_CONNECT", "ssh://lab")
+    monkeypatch.setenv("MESHFLOW_STATE_DIR", str(tmp_path / "state"))
+
+    def run_temporarily(folder: str, created_at: float, name: str = "flow") -> None:
+        enter(tmp_path / folder, monkeypatch)
+        folders = (str(tmp_path / folder),)
+        record = RunRecord(RunId("ab" * 12), name, name, "workflow", created_at=created_at, folders=folders)
+        mark_temporary_run("default", record)
+
+    return run_temporarily
+
+
+def created_at(mesh: FakeMesh, run_id: str) -> float:
+    return mesh.store.perform([LoadRun(run_id)])[0].created_at
+
+
+@pytest.mark.parametrize("command", [("retry",), ("retry", "flow"), ("cancel", "@last"), ("debug",)])
+def test_run_of_other_project_does_not_stand_in_for_temporary_run(run, submit, run_temporarily, mesh, command):
+    other = submit("paper")
+    run_temporarily("thesis", created_at(mesh, other) + 1)
+    result = run(*command)
+    assert (result.exit_code, "was temporary" in result.stderr, other in result.stderr) == (2, True, True)
+    assert mesh.store.perform([LoadRun(other)])[0].stop is Stop.NONE
+    found, said = meant(run)
+    assert (found, "was temporary" in said) == (other, True)
+    assert run("cancel", other).exit_code == 0
+
+
+def test_older_run_of_project_is_taken_for_temporary_run_with_a_note(run, submit, run_temporarily, mesh):
+    own = submit("thesis")
+    mesh.store.perform([UpdateRun(own, 0, State.FAILED)])
+    run_temporarily("thesis", created_at(mesh, own) + 1, "other")
+    result = run("retry", "--dry-run")
+    assert (result.exit_code, "was temporary" in result.stderr) == (0, True)
+    assert meant(run, own) == meant(run, "flow") == (own, "")
+    assert not run("--connect", "ssh://lab", "status", "@last").stderr
+
+
+def test_temporary_run_counts_only_in_its_project_until_the_next_run(run, submit, run_temporarily, mesh):
+    own = submit("thesis")
+    run_temporarily("paper", created_at(mesh, own) + 1)
+    run_temporarily("thesis", created_at(mesh, own) - 1)
+    assert meant(run) == (own, "")
 
 
 def test_cancel_by_name_leaves_other_projects_alone(run, submit, mesh):

@@ -239,6 +239,15 @@ def test_run_is_temporary_where_nothing_can_be_kept(host, obstacle):
     assert "meshflow retry" not in ended.stderr
 
 
+def test_retry_does_not_take_a_run_of_the_mesh_for_a_temporary_run(host):
+    host.start("lab", ("workflow", "dag", "task"), 1)
+    host.await_ready()
+    host.environment |= {"MESHFLOW_CONNECT": json.loads(ok(host, "nodes", "-o", "json"))["items"][0]["address"]}
+    assert host.cli("submit", "scan", "by=0", "--wait").returncode == 3
+    assert "this run is temporary" in host.cli("run", "scan", "by=0").stderr
+    assert "was temporary" in host.cli("retry", "--dry-run").stderr
+
+
 def test_batch_job_leaves_a_network_disk_alone(host, tmp_path):
     with network_disk(tmp_path) as (mount, _):
         host.environment |= {"MESHFLOW_STATE_DIR": str(mount / "state"), "SLURM_JOB_ID": "7"}

@@ -37,7 +37,7 @@ def debug(ctx: click.Context, /, reference: str, task: str | None, **options: bo
     if task is None and "/" in reference:  # As for `explain`.
         reference, _, task = reference.partition("/")
     with open_reader() as client:
-        code = debug_here(named_run(client, reference), task or None, **options)
+        code = debug_here(named_run(client, reference, acts=True), task or None, **options)
     if left_threads():
         exit_soon(code)
     ctx.exit(code)

@@ -146,9 +146,15 @@ def _load(
 def _note_other_work(
     remote: "Client | None", config: "Config", started: "RunHandle", submission: "Submission", *, is_kept: bool
 ) -> None:
-    """Open runs and outdated schedules. A private node sees no schedules, so a node of this host is asked."""
+    """Open runs and outdated schedules. A private node sees no schedules, so a node of this host is asked. If the mesh
+    is elsewhere, later commands are told of this run instead."""
     from meshflow.cli.other_runs import note_other_run
 
+    if remote is None and config.settings.mesh.connect:
+        from meshflow.cli.temporary_runs import mark_temporary_run
+
+        mark_temporary_run(config.settings.mesh.name, started.record)
+        return
     if remote is not None:
         note_other_run(started, submission)
     elif not (is_kept and _has_local_node(config)):
