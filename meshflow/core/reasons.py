@@ -83,6 +83,11 @@ _MISMATCHES: dict[int, str] = {
     Mismatch.FOLDER: "lacks its folder",
 }
 
+_STARTS_IN_PROJECT = (
+    "a task with at_most_once starts only where the project folder is; if it uses no files there, submit with "
+    "--node-folder"
+)
+
 NO_GUESTS = "nodes with a lifetime, as in batch jobs, get a task with at_most_once only if it has a duration"
 
 
@@ -388,7 +393,9 @@ def _waits_for_better_node(task: Task, wait: Wait) -> str:
             causes.append(f"node {name} has {differences}")
         else:
             causes.append(f"node {name} {_MISMATCHES.get(mismatch, 'does not fit')}")
-    return f"waits for a slot on a node that fits it: {format_names(causes)}"
+    text = f"waits for a slot on a node that fits it: {format_names(causes)}"
+    lacks_project = any(mismatch == Mismatch.FOLDER and not folder for _, mismatch, folder in wait.passed_over)
+    return f"{text}; {_STARTS_IN_PROJECT}" if lacks_project and task.at_most_once else text
 
 
 def _of_nodes(task: Task, subject: str, nodes: Sequence[Node]) -> Reason:

@@ -1,5 +1,7 @@
 """The reasons that need the reports of the nodes, and how often a follower asks for these."""
 
+import pytest
+
 from meshflow.client.client import Client
 from meshflow.core.reasons import Node, of_run
 from meshflow.protocol.client_messages import Hindrance, NodeStatus
@@ -61,6 +63,21 @@ def test_a_task_that_idle_nodes_do_not_fit_waits_for_a_slot(client: Client, mesh
     assert of_run(view, [idle, full._replace(running=())], 0.0).because[0].code == "starting"
     (own,) = of_run(view, [idle, full], 0.0).because
     assert (own.code, own.text) == ("slots_busy", f"waits for a slot on a node that fits it: {misfit}")
+
+
+@pytest.mark.parametrize("at_most_once", [True, False])
+def test_a_task_that_must_start_in_its_project_names_the_option_for_other_hosts(
+    client: Client, mesh: FakeMesh, at_most_once: bool
+) -> None:
+    passed_over = PassedOver("task", (), (("carol", Mismatch.FOLDER, ""),))
+    owned = {DAG: Waits(DAG, pack_states(bytearray([TaskState.QUEUED])), (passed_over,))}
+    mesh.store.perform([creation(), Append(workflow_log()[0]), Append(dag_log()[0])])
+    view = client.run(RUN).view()
+    next(each for each in view.tasks if each.name == "put").at_most_once = at_most_once
+    nodes = [Node("carol", ("task",), 1, ()), Node("bob", ("task",), 1, ("other",), owned=owned)]
+    (own,) = of_run(view, nodes, 0.0).because
+    assert "node carol lacks its folder" in own.text
+    assert ("--node-folder" in own.text) is at_most_once
 
 
 def test_a_store_that_only_this_command_cannot_reach_is_no_outage():
