@@ -47,6 +47,7 @@ _MAX_STEP_LOOKUPS = 1000
 _MAX_OPTIONAL_FILES = 1000
 
 _CHANGES = (Kind.SET, Kind.PUSH)
+_DECLARED = (Kind.INPUT, Kind.INPUTS)
 
 _is_plain_path = re.compile(r"(?![-\d.]+$)[\w.][\w./+-]*").fullmatch
 """No option, number or expression."""
@@ -386,6 +387,8 @@ class Recording:
                     missing[each.name] = None
             elif each.kind is Kind.EXISTS:  # A task may wait for a file.
                 found[each.kind, each.name] = each
+            elif each.kind in _DECLARED:  # If one changes after the lookup, the result holds for neither state.
+                found[each] = each
             else:
                 found.setdefault(index if each.kind in _CHANGES else (each.kind, each.name, each.detail), each)
             if each.kind is Kind.LISTED:
@@ -401,10 +404,21 @@ class Recording:
                 found.setdefault((used.kind, name, ""), used)
             elif not is_known and name in missing and _is_still_missing(name, found, code):
                 found.setdefault((Kind.EXISTS, name), Dependency(Kind.EXISTS, name, ABSENT))
+        for name in self._edited_files():
+            if (Kind.READ, name, "") in found and (Kind.WROTE, name, "") not in found:
+                found[Kind.READ, name, ""] = Dependency(Kind.READ, name, UNSTABLE)
         for path in self.scripts:
             found.pop((Kind.READ, path, ""), None)
             found.pop((Kind.EXISTS, path), None)
         return _limit_size([*self._with_effects([*found.values()], code), *self.removed.dependencies()], code)
+
+    def _edited_files(self) -> Iterator[str]:
+        """The names of the files that differ from their first states. The attempt may have read either version."""
+        first_states = self._initial_states | {path: each.state for path, each in self._read.items()}
+        for path, before in first_states.items():
+            is_changed = before and not path.endswith("/") and not self.is_older(path)
+            if is_changed and states.file_state_like(path, before) not in (before, ABSENT):
+                yield dependency_name(path)
 
     def start_write_count(self) -> None:
         """From now on, compiled code or programs may write files."""
