@@ -22,6 +22,7 @@ from meshflow.network.transport import Transport
 from meshflow.protocol.client_messages import AskStatus, Draining
 from meshflow.protocol.messages import Probe, ProbeAck
 from meshflow.protocol.wire import PROTOCOL_VERSION, ProtocolMismatch, encode_message
+from meshflow.system.process_tree import descriptors
 from meshflow.testing.lab.nodes import free_port
 from tests.descriptors import baseline_descriptor_count, descriptor_count
 from tests.forking.popen import CHECKOUT
@@ -440,3 +441,19 @@ def test_the_end_of_a_replaced_connection_does_not_abort_the_node() -> None:
     """As the old tunnel of a laptop that has slept, it delivers late messages and then ends."""
     done = subprocess.run([sys.executable, "-c", _REPLACED_CONNECTION], cwd=CHECKOUT, capture_output=True, text=True)
     assert (done.returncode, done.stderr) == (0, "")
+
+
+def test_the_kernel_ends_an_incoming_connection_that_was_cut(loopback: Loopback) -> None:
+    """A ROUTER sends no heartbeats, so it relies on these options."""
+    node = loopback.node()
+    loopback.line(node.address).send(Probe(1))
+    loopback.expect(node)
+    port = parse_address(node.address).port
+    options = ((socket.SOL_SOCKET, socket.SO_KEEPALIVE), (socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT))
+    accepted = []
+    for descriptor, target in descriptors().items():
+        if target.startswith("socket:"):
+            with suppress(OSError), socket.fromfd(int(descriptor), socket.AF_INET, socket.SOCK_STREAM) as each:
+                if each.getsockname() == ("127.0.0.1", port) and each.getpeername():
+                    accepted.append([each.getsockopt(*option) for option in options])
+    assert accepted == [[1, 1000 * SETTINGS.heartbeat_timeout_s]]
