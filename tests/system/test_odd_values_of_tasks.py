@@ -49,7 +49,8 @@ VALUES = {
     "long key": lambda: "a." * 2000 + "a",
     "object": object,
 }
-LARGER_THAN_A_MESSAGE = {"huge": lambda: "x" * 68_000_000}
+# For a missing module without a dot, the `traceback` of Python 3.15 copies the name once for each file on `sys.path`.
+LARGER_THAN_A_MESSAGE = {"huge": lambda: "x" * 68_000_000 + ".part"}
 
 
 @task
@@ -168,7 +169,7 @@ def test_odd_values(client, name):
     check(client, CALLS[name], VALUES)
 
 
-@pytest.mark.parametrize("name", ["join_dags", "limit", "missing module"])
+@pytest.mark.parametrize("name", ["join_dags", "limit", "raise", "missing module"])
 def test_value_that_fits_no_message(client, name):
     check(client, CALLS[name], LARGER_THAN_A_MESSAGE)
 
