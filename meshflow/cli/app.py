@@ -29,53 +29,53 @@ class Entry(NamedTuple):
     """Empty: the command is not shown in the help, because it is Lightflow's spelling."""
 
 
-START, WORK, SEE, SETUP = "Start here", "Work", "See", "Set up"
+START, WORK, SEE, SETUP = "Start here", "Work", "Inspect", "Set up"
 
 COMMANDS = {
-    "run": Entry("run:run", "Run a workflow on a mesh that is started only for it.", START),
+    "run": Entry("run:run", "Run a workflow and print its result. No node is needed.", START),
     "demo": Entry("demo:demo", "Start three nodes, run a workflow on them, and stop them.", START),
     "node": Entry("node:node", "Run a node of the mesh in this terminal.", START),
     "up": Entry("up:up", "Start nodes on other machines, over ssh or in batch jobs.", START),
-    "down": Entry("up:down", "Stop what up has started, and remove what it has copied.", START),
-    "submit": Entry("submit:submit", "Send a workflow to the mesh.", WORK),
+    "down": Entry("up:down", "Stop the nodes that `up` started, and clean up their hosts.", START),
+    "submit": Entry("submit:submit", "Submit a workflow to the mesh.", WORK),
     "register": Entry("register:register", "Save a workflow in the mesh, to submit it later without its files.", WORK),
     "unregister": Entry("register:unregister", "Remove a registered workflow.", WORK),
-    "schedule": Entry("schedule:schedule", "Run workflows regularly, at the times of a cron expression.", WORK),
-    "limits": Entry("limits:limits", "Limit how many tasks of all runs use a service, and how often.", WORK),
-    "retry": Entry("retry:retry", "Run the failed and changed tasks of a run again, as a new run.", WORK),
+    "schedule": Entry("schedule:schedule", "Run workflows on a cron schedule, or when files arrive.", WORK),
+    "limits": Entry("limits:limits", "Limit concurrent access to a service, or its request rate.", WORK),
+    "retry": Entry("retry:retry", "Rerun a run's failed and changed tasks, as a new run.", WORK),
     "debug": Entry("debug:debug", "Run one task of a run here, in a debugger, a profiler or a shell.", WORK),
     "stop": Entry("stop:stop", "Stop runs (running tasks finish), or drain nodes.", WORK),
-    "send": Entry("send:send", "Send a value that a run waits for.", WORK),
-    "pause": Entry("pause:pause", "Let runs start no further task for now.", WORK),
-    "resume": Entry("pause:resume", "Let paused runs continue.", WORK),
-    "cancel": Entry("stop:cancel", "End runs at once, and kill their running tasks.", WORK),
-    "gc": Entry("gc:gc", "Remove old runs, their output, and data that belong to no run.", WORK),
+    "send": Entry("send:send", "Send a value to a waiting run.", WORK),
+    "pause": Entry("pause:pause", "Pause runs (running tasks finish).", WORK),
+    "resume": Entry("pause:resume", "Resume paused runs.", WORK),
+    "cancel": Entry("stop:cancel", "Cancel runs, and kill their running tasks.", WORK),
+    "gc": Entry("gc:gc", "Delete old runs, their output, and orphaned data.", WORK),
     "status": Entry("status:status", "Show the mesh, or one run in detail.", SEE),
-    "runs": Entry("runs:runs", "Find runs by their arguments, or by a file that they made or read.", SEE),
-    "diff": Entry("diff:diff", "Show what differs between two runs.", SEE),
-    "top": Entry("top:top", "Show the runs and nodes on a full screen, as they change.", SEE),
-    "explain": Entry("explain:explain", "Tell why a run or a task waits or failed, and what helps.", SEE),
-    "nodes": Entry("nodes:nodes", "List the nodes of the mesh and their work.", SEE),
-    "logs": Entry("logs:logs", "Show the output of the tasks of a run.", SEE),
+    "runs": Entry("runs:runs", "Find runs by their arguments, or by a file they wrote or read.", SEE),
+    "diff": Entry("diff:diff", "Compare two runs.", SEE),
+    "top": Entry("top:top", "Show a live, full-screen view of runs and nodes.", SEE),
+    "explain": Entry("explain:explain", "Explain why a run or task is waiting or failed, and what to do.", SEE),
+    "nodes": Entry("nodes:nodes", "List the nodes and what they are running.", SEE),
+    "logs": Entry("logs:logs", "Show the output of a run's tasks.", SEE),
     "web": Entry("web:web", "Serve the dashboard, to follow and submit runs.", SEE),
-    "report": Entry("report:report", "Write one HTML file that shows a run, also offline.", SEE),
+    "report": Entry("report:report", "Write a self-contained HTML report of a run.", SEE),
     "result": Entry("result:result", "Print the result of a run or of one of its tasks.", SEE),
-    "files": Entry("files:files", "List the files that the steps of a run have made.", SEE),
-    "graph": Entry("graph:graph", "Show the tasks of a workflow or a run, and which waits for which.", SEE),
-    "timeline": Entry("timeline:timeline", "Show when the tasks of a run ran, and on which node.", SEE),
+    "files": Entry("files:files", "List or download a run's output files.", SEE),
+    "graph": Entry("graph:graph", "Show the task graph of a workflow or run.", SEE),
+    "timeline": Entry("timeline:timeline", "Show when and where a run's tasks ran.", SEE),
     "events": Entry("events:events", "Show the events of runs and tasks.", SEE),
     "workflows": Entry("workflows:workflows", "List the workflows that you can submit from here.", SEE),
     "config": Entry("configuration:config", "Show settings; write a settings file or the examples.", SETUP),
-    "key": Entry("key:key", "Show the key of the mesh, share it with other hosts, or change it.", SETUP),
-    "store": Entry("store:store", "Back up the store with all runs, or keep it on three hosts.", SETUP),
-    "environments": Entry("environments:environments", "List the environments of this host, or make one.", SETUP),
-    "rebind": Entry("rebind:rebind", "Use a folder on another host, because its host is gone.", SETUP),
-    "deploy": Entry("deploy:deploy", "Print a file that starts nodes with systemd, Kubernetes or Slurm.", SETUP),
-    "doctor": Entry("doctor:doctor", "Check ports, versions, clocks, disks and shared folders of the hosts.", SETUP),
+    "key": Entry("key:key", "Show, share or rotate the mesh key.", SETUP),
+    "store": Entry("store:store", "Back up, restore or replicate the store.", SETUP),
+    "environments": Entry("environments:environments", "List this host's environments, or build one.", SETUP),
+    "rebind": Entry("rebind:rebind", "Use another host's copy of a folder whose host is gone.", SETUP),
+    "deploy": Entry("deploy:deploy", "Print a systemd, Kubernetes or Slurm file that starts nodes.", SETUP),
+    "doctor": Entry("doctor:doctor", "Check the hosts' ports, versions, clocks, disks and folders.", SETUP),
     "version": Entry("about:version", "Show the version.", SETUP),
-    "help": Entry("about:help_", "Help on a command, or on exit-codes, json, reasons or refs.", SETUP),
-    "chaos": Entry("chaos:chaos", "Cause failures in a test mesh, and check that no run is lost.", SETUP),
-    "ext": Entry("ext:ext", "Call a command of an extension.", SETUP),
+    "help": Entry("about:help_", "Show help for a command, or for exit-codes, json, reasons or refs.", SETUP),
+    "chaos": Entry("chaos:chaos", "Inject faults into a test mesh, and check that no run is lost.", SETUP),
+    "ext": Entry("ext:ext", "Run an extension's command.", SETUP),
     "workflow": Entry("lightflow:workflow", "Lightflow's spelling of workflows, submit, stop and status.", ""),
     "worker": Entry("lightflow:worker", "Lightflow's spelling of node, stop and nodes.", ""),
     "monitor": Entry("lightflow:monitor", "Lightflow's spelling of events --follow.", ""),
@@ -163,8 +163,8 @@ def _plugin(name: str) -> click.Command | None:
 
 @click.group(cls=Commands, context_settings=CONTEXT_SETTINGS)
 @click.option("-c", "--config", metavar="FILE", help="Settings file to use.")
-@click.option("--connect", metavar="HOST:PORT", help="Node to connect to, instead of one on this host; or ssh://HOST.")
-@click.option("-n", "--no-color", is_flag=True, help="No colours.")
+@click.option("--connect", metavar="HOST:PORT", help="Connect to this node, or to ssh://HOST, instead of a local node.")
+@click.option("-n", "--no-color", is_flag=True, help="Disable colored output.")
 @click.version_option(__version__, "-V", "--version", message="MeshFlow, version %(version)s")
 @click.pass_context
 def cli(ctx: click.Context, config: str | None, connect: str | None, no_color: bool) -> None:

@@ -34,7 +34,7 @@ MINUTES = Quantity("time", lambda value: durations.seconds(value) / (60 if durat
 MEMORY = Quantity("size", amounts.memory_bytes)
 
 timeout_option = click.option(
-    "--timeout", type=Quantity("time", durations.wait_limit), help="Wait no longer than this: 90s, 10m."
+    "--timeout", type=Quantity("time", durations.wait_limit), help="Maximum time to wait, such as 90s or 10m."
 )
 
 
@@ -47,42 +47,47 @@ params_option = click.option(
     metavar="[NAME=]FILE",
     expose_value=False,
     callback=lambda ctx, _, files: ctx.meta.update({_PARAMS: files}),
-    help="Arguments from a YAML, JSON or TOML file; may be repeated. A.B=VALUE overrides one nested value.",
+    help="Read arguments from a YAML, JSON or TOML file (repeatable). A.B=VALUE overrides one nested value.",
 )
 """For commands that call `read_arguments`."""
 
 workflow_arguments = stacked(
     click.argument("workflow", shell_complete=workflows),
     click.argument("pairs", nargs=-1, metavar="[NAME=VALUE]..."),
-    click.option("--arg", "-a", "more", multiple=True, metavar="NAME=VALUE", help="An argument of the workflow."),
+    click.option("--arg", "-a", "more", multiple=True, metavar="NAME=VALUE", help="A workflow argument."),
     params_option,
-    click.option("-q", "--queue", default="workflow", show_default=True, help="Queue of the workflow run."),
+    click.option("-q", "--queue", default="workflow", show_default=True, help="Queue for the workflow run."),
 )
 
 
 keep_going_option = click.option(
-    "--keep-going", is_flag=True, help="After a failure, finish all tasks that do not depend on it."
+    "--keep-going", is_flag=True, help="If a task fails, still run the tasks that do not depend on it."
 )
 
 
 environment_option = click.option(
     "--environment",
     metavar="FILE",
-    help="Packages for the tasks: a requirements file, a conda .yml, a folder, `here` (yours) or `node` (any).",
+    help="Packages for the tasks: a requirements file, a conda .yml, a project folder, `here` (those installed"
+    " here) or `node` (whatever each node has).",
 )
 
 trace_option = click.option(
-    "--trace", is_flag=True, help="Run commands under strace, so that results depend on all that they open and start."
+    "--trace",
+    is_flag=True,
+    help="Run commands under strace, and treat every file they open or execute as a dependency.",
 )
 remake_option = click.option(
-    "--remake", is_flag=True, help="Make kept results again that are of other versions of packages or programs."
+    "--remake",
+    is_flag=True,
+    help="Recompute cached results that were made with other versions of packages or programs.",
 )
 
 
 placement_options = stacked(
-    click.option("--here", is_flag=True, help="Never start a task outside this folder, even if it then fails."),
-    click.option("--node-folder", is_flag=True, help="Start the tasks in the folders of their nodes."),
-    click.option("--pool", metavar="NAME", help="Run the tasks only in the jobs of this pool."),
+    click.option("--here", is_flag=True, help="Start every task in this folder, even if that makes the task fail."),
+    click.option("--node-folder", is_flag=True, help="Start each task in its node's working directory."),
+    click.option("--pool", metavar="NAME", help="Run the tasks only in this pool's jobs."),
 )
 
 
@@ -104,9 +109,15 @@ file_option = click.option(
 )
 
 resource_options = stacked(
-    click.option("--memory", type=MEMORY, help="Memory for tasks: 60GB.  [default: 90 %]"),
+    click.option("--memory", type=MEMORY, help="Memory for tasks, such as 60GB.  [default: 90 %]"),
     click.option("--gpus", type=click.IntRange(min=0), metavar="N", help="GPUs for tasks.  [default: all]"),
-    click.option("--offers", multiple=True, metavar="NAME=N", callback=_offers, help="A named resource for tasks."),
+    click.option(
+        "--offers",
+        multiple=True,
+        metavar="NAME=N",
+        callback=_offers,
+        help="Offer N units of a named resource to tasks.",
+    ),
 )
 """For commands that start a node."""
 

@@ -138,7 +138,7 @@ _kept = partial(click.option, expose_value=False, callback=_remember)
 
 mesh_options = stacked(
     _kept("-c", "--config", metavar="FILE", help="Settings file to use."),
-    _kept("--connect", metavar="HOST:PORT", help="Node to connect to, instead of one on this host; or ssh://HOST."),
+    _kept("--connect", metavar="HOST:PORT", help="Connect to this node, or to ssh://HOST, instead of a local node."),
 )
 """The options of a command that connects to the mesh. They are also accepted before the command."""
 
@@ -147,17 +147,19 @@ output_option = click.option(
     "--output",
     type=click.Choice(["text", "json"]),
     default="text",
-    help="Format of the output.",
+    help="Output format.",
     show_default=True,
 )
 
 user_options = stacked(
-    _kept("--user", metavar="NAME", help="Only what belongs to this user: an account, or ACCOUNT@HOST."),
-    _kept("--mine", is_flag=True, help="Only what belongs to your account, from any host."),
+    _kept("--user", metavar="NAME", help="Filter by user: an account name, or ACCOUNT@HOST."),
+    _kept("--mine", is_flag=True, help="Filter by your account name, on any host."),
 )
 """The options that `selected_user` reads."""
 
-yes_option = click.option("-y", "--yes", is_flag=True, help="Do not ask if other users are affected.")
+yes_option = click.option(
+    "-y", "--yes", is_flag=True, help="Do not ask for confirmation when other users are affected."
+)
 
 
 def selected_user() -> str | None:

@@ -95,10 +95,8 @@ def progress_of(run: "RunHandle", subscription: "RunSubscription", out: IO[str],
 
 
 waiting_options = stacked(
-    click.option(
-        "-f", "--follow", is_flag=True, help="Wait for the end, and show progress and the output of the tasks."
-    ),
-    click.option("-w", "--wait", is_flag=True, help="Wait for the end."),
+    click.option("-f", "--follow", is_flag=True, help="Wait for the run to end, and show progress and task output."),
+    click.option("-w", "--wait", is_flag=True, help="Wait for the run to end."),
     timeout_option,
 )
 

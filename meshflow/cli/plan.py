@@ -29,14 +29,14 @@ _MAX_REASONS = 5
 
 
 plan_options = stacked(
-    click.option("--dry-run", is_flag=True, help="Say what would run, and why; start no run."),
-    click.option("--adopt", is_flag=True, help="Write receipts for the outputs that exist; start no run."),
+    click.option("--dry-run", is_flag=True, help="Show what would run and why, without running it."),
+    click.option("--adopt", is_flag=True, help="Mark existing outputs as up to date, without running anything."),
 )
 
 part_options = stacked(
     click.option("--only", multiple=True, metavar="NAME=VALUE", help="Run only the rows with this value."),
-    click.option("--until", multiple=True, metavar="STEP", help="Run only this step, and those before it."),
-    click.option("--again", multiple=True, metavar="STEP", help="Run this step even if its result is kept."),
+    click.option("--until", multiple=True, metavar="STEP", help="Run only this step and the steps it depends on."),
+    click.option("--again", multiple=True, metavar="STEP", help="Rerun this step even if its result is cached."),
 )
 
 

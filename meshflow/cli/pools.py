@@ -82,11 +82,13 @@ pool_options = stacked(
         "--slurm",
         metavar="N",
         type=_JOBS,
-        help="Start up to N Slurm jobs while tasks wait. Words after -- go to sbatch.",
+        help="Submit up to N Slurm jobs while tasks are waiting. Arguments after -- go to sbatch.",
     ),
-    _kept("--batch", metavar="N", type=_JOBS, help="The same with the commands in the settings 'batch'."),
-    _kept("--time", metavar="TIME", type=TIME_WITH_UNIT, help="The time of each job: 8h, or 8:00:00."),
-    _kept("--setup", metavar="COMMAND", help="What each job runs before its node: 'module load cuda'."),
+    _kept("--batch", metavar="N", type=_JOBS, help="Like --slurm, but with the commands in the 'batch' settings."),
+    _kept("--time", metavar="TIME", type=TIME_WITH_UNIT, help="Time limit of each job, such as 8h or 8:00:00."),
+    _kept(
+        "--setup", metavar="COMMAND", help="Command to run before each job starts its node, such as 'module load cuda'."
+    ),
 )
 """For a `PoolCommand`. `pool_request` returns their values."""
 

@@ -26,14 +26,14 @@ MEANINGS = {
     ExitCode.OK: "success, also for an empty list; with `--wait` or `--follow`: the run completed",
     ExitCode.FAILURE: "any other error",
     ExitCode.USAGE: "bad option or argument, or a mistake in the configuration",
-    ExitCode.RUN_FAILED: "with `--wait` or `--follow`: the run failed or was aborted; `chaos`: a promise was broken",
+    ExitCode.RUN_FAILED: "with `--wait` or `--follow`: the run failed or was aborted; `chaos`: a check failed",
     ExitCode.NOT_FOUND: "no such run, workflow or node",
     ExitCode.NO_MESH: "no node answered",
-    ExitCode.TIMEOUT: "the waiting time is over; the run continues",
+    ExitCode.TIMEOUT: "the wait timed out; the run continues",
     ExitCode.CANCELLED: "with `--wait` or `--follow`: the run was stopped or cancelled",
     ExitCode.INVALID: "a workflow that cannot be run: import error, cycle, missing or wrong parameter",
     ExitCode.DENIED: "wrong or missing mesh key",
-    ExitCode.FINDINGS: "`doctor` has found something wrong",
+    ExitCode.FINDINGS: "`doctor` found a problem",
     ExitCode.INTERRUPTED: "interrupted with Ctrl-C (143: ended by SIGTERM)",
 }
 

@@ -12,14 +12,14 @@ from meshflow.core.reasons import CODES
 from meshflow.version import __version__
 
 JSON_HELP = """\
-With -o json a command prints one object, and with --follow one object per line.
+With -o json, a command prints one object. With --follow, it prints one object per line.
 
-  kind, v, id   are in every object; v changes only if programs that read it would break, not for new keys
+  kind, v, id   are in every object; v changes only for incompatible changes, not for new keys
   lists         are objects: {"kind": "runs", "v": 1, "id": null, "items": [...]}
-  unknown       is null, never missing
+  unknowns      are null, never missing
   times         are RFC 3339 in UTC with milliseconds: 2026-11-20T23:59:01.120Z
   durations     are seconds, with the suffix _s
-  NaN           and infinity are the texts "NaN", "Infinity" and "-Infinity"
+  NaN           and infinity are the strings "NaN", "Infinity" and "-Infinity"
   errors        go to stderr: {"kind": "error", "v": 1, "id": null, "code": "not_found", "exit_code": 4,
                 "message": "...", "hint": "..."}; test the code, not the message
 """
@@ -27,18 +27,18 @@ With -o json a command prints one object, and with --follow one object per line.
 REFERENCE_HELP = """\
 How to name a RUN:
 
-  65a1f0        the beginning of an id, if only one run has it
+  65a1f0        an ID, or a prefix that matches only one run
   @last         the newest run of this project
-  simple        the newest run of this workflow (for stop and cancel: all its open runs)
+  simple        the newest run of this workflow (for stop, cancel, pause and resume: all its unfinished runs)
 
-How to name a node: its name, or the beginning of its id.
+How to name a node: its name, its ID, or an ID prefix.
 """
 
 
 @command("version")
 @output_option
 def version(output: str) -> None:
-    """The version of MeshFlow and of the Python it runs on."""
+    """Show the versions of MeshFlow and Python."""
     if output == "json":
         print_json(document("version", __version__, version=__version__, python=platform.python_version()))
     else:
@@ -49,7 +49,7 @@ def version(output: str) -> None:
 @click.argument("topic", nargs=-1)
 @click.pass_context
 def help_(ctx: click.Context, topic: tuple[str, ...]) -> None:
-    """Help on a command, or on exit-codes, json, reasons or refs."""
+    """Show help for a command, or for exit-codes, json, reasons or refs."""
     match topic:
         case ("exit-codes",):
             for code, meaning in MEANINGS.items():

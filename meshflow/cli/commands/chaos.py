@@ -37,12 +37,20 @@ _ONLY_HALF_BROKEN = [fault.value for fault in HALF_BROKEN_CELLS if fault not in 
 
 
 @command("chaos")
-@click.option("--seed", type=int, default=1, show_default=True, help="Seed of all random choices.")
-@click.option("--rounds", type=click.IntRange(min=1), metavar="N", help="Number of failures.  [default: each once]")
-@click.option("--minutes", type=MINUTES, metavar="N", help="Start no new round after this time.")
-@click.option("--fault", "faults", multiple=True, type=click.Choice(_FAULTS), help="Only this failure (repeatable).")
+@click.option("--seed", type=int, default=1, show_default=True, help="Random seed.")
 @click.option(
-    "--victim", "victims", multiple=True, type=click.Choice(_VICTIMS), help="Only this kind of node (repeatable)."
+    "--rounds", type=click.IntRange(min=1), metavar="N", help="Number of faults to inject.  [default: each fault once]"
+)
+@click.option("--minutes", type=MINUTES, metavar="N", help="Do not start another round after this many minutes.")
+@click.option(
+    "--fault", "faults", multiple=True, type=click.Choice(_FAULTS), help="Inject only this fault (repeatable)."
+)
+@click.option(
+    "--victim",
+    "victims",
+    multiple=True,
+    type=click.Choice(_VICTIMS),
+    help="Target only this kind of node (repeatable).",
 )
 @click.option(
     "--store",
@@ -55,10 +63,10 @@ _ONLY_HALF_BROKEN = [fault.value for fault in HALF_BROKEN_CELLS if fault not in 
     "--half-broken",
     "is_half_broken",
     is_flag=True,
-    help="One of three hosts only half works, and the others must not suffer. Needs root.",
+    help="Partly break one of three hosts, and check that the others are unaffected. Needs root.",
 )
 @click.option("--keep", metavar="FOLDER", help="Save the history and the logs of all nodes in this folder.")
-@click.option("--here", is_flag=True, help="Use no namespaces, even as root.")
+@click.option("--here", is_flag=True, help="Do not use namespaces, even as root.")
 @output_option
 @click.pass_context
 def chaos(
@@ -74,11 +82,11 @@ def chaos(
     here: bool,
     output: str,
 ) -> None:
-    """Start a test mesh, cause failures in it, and check that nothing was lost or done twice.
+    """Start a test mesh, inject faults, and check that nothing was lost or done twice.
 
-    If you are root, each node gets a virtual host (Linux namespaces). Otherwise all nodes use the loopback interface,
-    without failures of the network. Your own mesh is not affected. Exit code 3: a promise was broken; 1: the test
-    itself failed.
+    As root, each node runs on a virtual host (Linux namespaces). Otherwise all nodes use the loopback interface, and
+    there are no network faults. Your own mesh is not affected. The exit code is 3 if a guarantee was violated, and 1 if
+    the test itself failed.
     """
     from meshflow.testing.chaos import sandbox
     from meshflow.testing.chaos.experiment import HISTORY

@@ -18,18 +18,19 @@ if TYPE_CHECKING:
 @command("debug")
 @click.argument("reference", metavar="[RUN]", default=LAST, shell_complete=runs)
 @click.argument("task", required=False, shell_complete=tasks)
-@click.option("--same-code", is_flag=True, help="Use the code of the run, and ignore all changes.")
-@click.option("--profile", is_flag=True, help="Print where the time goes, instead of opening a debugger or shell.")
-@click.option("--rerun-at-most-once", is_flag=True, help="Run a task with at_most_once without asking.")
+@click.option("--same-code", is_flag=True, help="Use the original run's code, and ignore all changes.")
+@click.option("--profile", is_flag=True, help="Profile the task instead of opening a debugger or shell.")
+@click.option("--rerun-at-most-once", is_flag=True, help="Run an at_most_once task without asking for confirmation.")
 @mesh_options
 @click.pass_context
 def debug(ctx: click.Context, /, reference: str, task: str | None, **options: bool) -> None:
-    """Run one TASK of RUN here, with its inputs and your current code, and open the debugger where it fails or calls
-    breakpoint(). For a task that runs commands, open a shell with its input files and its environment.
+    """Run one TASK of RUN locally, with its original inputs and your current code. The debugger opens where the task
+    fails or calls breakpoint(). For a task that runs commands, a shell opens with the task's input files and
+    environment.
 
-    RUN is an id, the beginning of one, a workflow's name, or @last (the default). TASK is a name such as fit, 'fit[3]'
-    or main:2/fit, or the number of a call of map_durable; the default is the first that has failed. The run, its data
-    store, the cache and volumes do not change.
+    RUN is an ID, an ID prefix, a workflow name, or @last (the default). TASK is a name such as fit, 'fit[3]' or
+    main:2/fit, or the number of a map_durable call. It defaults to the first failed task. Debugging does not change the
+    run, its data store, the cache or any volume.
     """
     from meshflow.cli.debugger import left_threads
     from meshflow.client.debugging.environment import exit_soon

@@ -17,7 +17,7 @@ _WORKFLOW = "simple"
 def demo(ctx: click.Context) -> None:
     """Start a mesh of three node processes on this machine, run the workflow `simple` on it, and stop it.
 
-    One node manages runs (queues workflow and dag), two run tasks. No files remain.
+    One node manages runs (the queues workflow and dag), and two run tasks. The demo leaves no files behind.
     """
     from meshflow.cli.follow import follow_run
     from meshflow.client.client import Client

@@ -17,14 +17,14 @@ if TYPE_CHECKING:
 
 _NOT_PASSED = ("--until-eof", "--toward", "--connect")
 _POD_HELP = dict.fromkeys(("--bind", "--advertise", "--key-file", "--config", "--lifetime", "--idle"), "") | {
-    "--name": "Name of both objects.  [default: meshflow]",
-    "--slots": "Tasks at once, and CPUs of a pod.  [default: 2]",
-    "--gpus": "GPUs of a pod.  [default: none]",
+    "--name": "Name of the StatefulSet and the Service.  [default: meshflow]",
+    "--slots": "Concurrent tasks and CPUs per pod.  [default: 2]",
+    "--gpus": "GPUs per pod.  [default: none]",
     "--store": "mongodb://...  [default: the first pod keeps the store]",
 }
 _JOB_HELP = dict.fromkeys(("--bind", "--advertise", "--name", "--join", "--lifetime", "--idle"), "") | {
-    "--mesh": "Name of the mesh.  [default: batch]",
-    "--slots": "Tasks at once, and CPUs on each host.  [default: whole hosts]",
+    "--mesh": "Mesh name.  [default: batch]",
+    "--slots": "Concurrent tasks and CPUs per host.  [default: whole hosts]",
     "--store": "mongodb://... or the path of a file.  [default: batch.sqlite in the state folder]",
 }
 
@@ -58,13 +58,15 @@ def _launch_here(config: "Config", given: dict[str, Any], **variables: str) -> "
 
 @click.group("deploy", context_settings=SETTINGS)
 def deploy() -> None:
-    """Print the file with which another system starts nodes. Nothing is changed, and the key is never printed."""
+    """Print a file that lets another system start nodes. This changes nothing, and never prints the key."""
 
 
 @deploy.command("systemd", cls=Command, params=node_options(_NOT_PASSED, {}))
-@click.option("--user", "is_for_user", is_flag=True, help="For `systemctl --user`, which needs no root.")
+@click.option(
+    "--user", "is_for_user", is_flag=True, help="Print a unit for `systemctl --user`, which does not need root."
+)
 def systemd(is_for_user: bool, **given: Any) -> None:
-    """Print a unit that runs a node as this user, with this Python, in this folder. It takes the options of `node`."""
+    """Print a unit that runs a node as this user, with this Python, in this folder. Accepts the options of `node`."""
     from meshflow.machines.deploy.launch import inherited_variables
     from meshflow.machines.deploy.systemd import unit
     from meshflow.network.private import runtime_location, state_location
@@ -87,12 +89,16 @@ def systemd(is_for_user: bool, **given: Any) -> None:
 
 
 @deploy.command("kubernetes", cls=Command, params=node_options(_NOT_PASSED, _POD_HELP))
-@click.option("--image", default="localhost/meshflow", show_default=True, metavar="IMAGE", help="Image of the nodes.")
-@click.option("--replicas", type=click.IntRange(min=1), default=3, show_default=True, metavar="N", help="Pods.")
-@click.option("--secret", default="", metavar="NAME", help="The Secret with mesh.key.  [default: NAME-key]")
-@click.option("--storage", default="10GB", show_default=True, type=MEMORY, help="Size of the state of each pod.")
+@click.option(
+    "--image", default="localhost/meshflow", show_default=True, metavar="IMAGE", help="Container image for the nodes."
+)
+@click.option(
+    "--replicas", type=click.IntRange(min=1), default=3, show_default=True, metavar="N", help="Number of pods."
+)
+@click.option("--secret", default="", metavar="NAME", help="The Secret that contains mesh.key.  [default: NAME-key]")
+@click.option("--storage", default="10GB", show_default=True, type=MEMORY, help="Size of each pod's persistent volume.")
 def kubernetes(image: str, replicas: int, secret: str, storage: int, **given: Any) -> None:
-    """Print a StatefulSet of nodes and its headless Service. It takes the options of `node`."""
+    """Print a StatefulSet of nodes and its headless Service. Accepts the options of `node`."""
     from meshflow.machines.deploy.kubernetes import manifest
     from meshflow.machines.deploy.launch import Launch
 
@@ -103,12 +109,12 @@ def kubernetes(image: str, replicas: int, secret: str, storage: int, **given: An
 
 @deploy.command("slurm", cls=Command, params=node_options(_NOT_PASSED, _JOB_HELP))
 @click.argument("command", nargs=-1, metavar="[-- COMMAND...]")
-@click.option("--nodes", type=click.IntRange(min=1), default=1, show_default=True, metavar="N", help="Hosts.")
+@click.option("--nodes", type=click.IntRange(min=1), default=1, show_default=True, metavar="N", help="Number of hosts.")
 @click.option("--time", "time_s", default="1h", show_default=True, type=TIME_WITH_UNIT, help="Time limit.")
 def slurm(command: tuple[str, ...], nodes: int, time_s: float, **given: Any) -> None:
-    """Print a script for sbatch that runs a whole mesh in one job, until COMMAND ends or the time is over.
+    """Print an sbatch script that runs a whole mesh in one job, until COMMAND ends or the time limit is reached.
 
-    It takes the options of `node`. The next job takes the store over, and continues the runs that are open.
+    The command accepts the options of `node`. The next job takes over the store and continues the unfinished runs.
     """
     from meshflow.config.config import store_url
     from meshflow.machines.deploy.slurm import script

@@ -32,13 +32,13 @@ _LINE_COLORS = {"+": "green", "-": "red", "@": "cyan"}
 @command("diff")
 @click.argument("first", metavar="[A]", default=LAST, shell_complete=runs)
 @click.argument("second", metavar="[B]", required=False, shell_complete=runs)
-@click.option("-a", "--all", "shows_all", is_flag=True, help="Show every difference, not only the first ones.")
+@click.option("-a", "--all", "shows_all", is_flag=True, help="Show all differences, not just the first few.")
 @output_option
 @mesh_options
 def diff(first: str, second: str | None, shows_all: bool, output: str) -> None:
-    """Show what differs between the runs A and B: arguments, code, packages, files, results and times.
+    """Compare the arguments, code, packages, files, results and times of runs A and B.
 
-    One run alone is compared with the run of its workflow before it.
+    A single run is compared with the previous run of its workflow.
     """
     from meshflow.client.run_diff import diff_runs
 

@@ -11,9 +11,11 @@ from meshflow.client.exit_codes import ExitCode
 @command("doctor")
 @click.argument("hosts", nargs=-1, metavar="[HOST]...")
 @click.option("--folder", "folders", multiple=True, metavar="PATH", help="A folder that all hosts should share.")
-@click.option("--python", default="", metavar="PATH", help="The Python of the HOSTs.  [default: as for `up`]")
 @click.option(
-    "--sample", type=click.IntRange(min=1), default=16, show_default=True, metavar="N", help="Nodes to check."
+    "--python", default="", metavar="PATH", help="Python executable on the HOSTs.  [default: the same as for `up`]"
+)
+@click.option(
+    "--sample", type=click.IntRange(min=1), default=16, show_default=True, metavar="N", help="Number of nodes to check."
 )
 @output_option
 @mesh_options
@@ -21,10 +23,10 @@ from meshflow.client.exit_codes import ExitCode
 def doctor(
     ctx: click.Context, /, hosts: tuple[str, ...], folders: tuple[str, ...], python: str, sample: int, output: str
 ) -> None:
-    """Check ports, addresses, versions, clocks, disks, shared folders and GPUs, and say what helps.
+    """Check ports, addresses, versions, clocks, disks, shared folders and GPUs, and suggest fixes.
 
-    This checks the nodes of the mesh, or this host if there is no mesh, and the named HOSTs over ssh. The exit code is
-    11 if something is wrong.
+    Checks the mesh's nodes, or this host if there is no mesh, and any HOSTs that you name, over ssh. The exit code is
+    11 if a problem is found.
     """
     from meshflow.config.host_lists import hosts_of
     from meshflow.core.findings import listed

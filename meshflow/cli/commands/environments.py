@@ -20,7 +20,7 @@ class _Group(Command, click.Group):
 @mesh_options
 @click.pass_context
 def environments(ctx: click.Context, output: str) -> None:
-    """List the environments that were made on this host, in the folder of the setting node.environments."""
+    """List the environments built on this host. The setting node.environments names their folder."""
     if ctx.invoked_subcommand:
         return
     settings = load_config().settings
@@ -42,12 +42,18 @@ def environments(ctx: click.Context, output: str) -> None:
 
 @environments.command("make", cls=Command)
 @click.argument("file", type=click.Path(readable=False))
-@click.option("--for", "use", type=click.Choice(["functions", "commands"]), help="Only for this use; default: both.")
+@click.option(
+    "--for",
+    "use",
+    type=click.Choice(["functions", "commands"]),
+    help="Build it only for functions or only for commands. The default is both.",
+)
 @mesh_options
 def make(file: str, use: str | None) -> None:
-    """Lock and make the environment of a requirements file, uv project or conda file, and print its folders.
+    """Lock and build the environment for a requirements file, uv project or conda file, and print its folders.
 
-    Nodes do this by themselves. Use it on a login node, if the nodes share its folder and have no network.
+    Nodes normally do this automatically. Use this command on a login node if the compute nodes share its folder but
+    have no network access.
     """
     root = places.root_of(load_config().settings.node.environments)
     for each in [use] if use else ["commands", "functions"]:

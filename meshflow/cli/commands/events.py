@@ -14,14 +14,16 @@ from meshflow.queue.models import JobEvent
 
 @command("events")
 @click.argument("run", required=False, shell_complete=runs)
-@click.option("-f", "--follow", is_flag=True, help="Continue with new events.")
-@click.option("-t", "--type", "job_type", type=click.Choice(["workflow", "dag", "task"]), help="Only these jobs.")
+@click.option("-f", "--follow", is_flag=True, help="Keep showing new events.")
+@click.option(
+    "-t", "--type", "job_type", type=click.Choice(["workflow", "dag", "task"]), help="Only jobs of this type."
+)
 @output_option
 @mesh_options
 def events(run: str | None, follow: bool, job_type: str | None, output: str) -> None:
-    """Show the events of RUN and its jobs, from its beginning.
+    """Show all events of RUN and its jobs.
 
-    Without RUN, show the events of all runs from now on, until Ctrl-C.
+    Without RUN, show new events of all runs until Ctrl-C.
     """
     with open_client() as client:
         if run is None:

@@ -34,10 +34,10 @@ from meshflow.views.references import LAST, NotFound
 @output_option
 @mesh_options
 def explain(reference: str, output: str) -> None:
-    """Explain why a run or a task waits, is running or has failed, with the causes and the command that helps.
+    """Explain why a run or task is waiting, is running or has failed, and suggest what to do.
 
-    RUN is an id, the beginning of one, a workflow's name, or @last (the default). TASK is the name of a task. If
-    several dag runs have one, name the dag run, too: @last/main:1/fit. The id of a schedule tells why it starts no run.
+    RUN is an ID, an ID prefix, a workflow name, or @last (the default). TASK is a task name. If several dag runs have
+    such a task, name the dag run too: @last/main:1/fit. Give a schedule's ID to see why it is not starting runs.
     """
     name, _, task = reference.partition("/")
     debug, record = "", None

@@ -27,7 +27,7 @@ _GROUP = "meshflow.extensions"
 @mesh_options
 @click.pass_context
 def ext(ctx: click.Context, name: str | None, args: tuple[str, ...]) -> None:
-    """Call the extension NAME with ARGS; without NAME, list the extensions."""
+    """Run the extension NAME with ARGS. Without NAME, list the extensions."""
     if name is None:
         for point in sorted(entry_points(group=_GROUP), key=lambda point: point.name):
             click.echo(f"{point.name}  {point.value}")

@@ -14,11 +14,11 @@ from meshflow.views.references import LAST
 
 @command("files")
 @click.argument("run", default=LAST, shell_complete=runs)
-@click.option("--to", metavar="FOLDER", help="Copy the files into this folder of this computer.")
+@click.option("--to", metavar="FOLDER", help="Copy the files to this local folder.")
 @output_option
 @mesh_options
 def files(run: str, to: str | None, output: str) -> None:
-    """List the files that the steps of RUN have made on volumes, with their places and sizes."""
+    """List the files that the steps of RUN wrote to volumes, with their locations and sizes."""
     with open_reader() as client:
         found = named_run(client, run).files()
         if to is not None:

@@ -44,7 +44,10 @@ def _states(ctx: click.Context, parameter: click.Parameter, value: str | None) -
 
 @command("gc")
 @click.option(
-    "--older-than", type=TIME_WITH_UNIT, metavar="AGE", help="Runs that ended at least this long ago: 30d, 12h."
+    "--older-than",
+    type=TIME_WITH_UNIT,
+    metavar="AGE",
+    help="Only runs that ended at least this long ago, such as 30d or 12h.",
 )
 @click.option("--keep", type=click.IntRange(min=0), metavar="N", help="Keep the newest N runs of each workflow.")
 @click.option("--workflow", metavar="NAME", help="Only runs of this workflow.")
@@ -55,13 +58,13 @@ def _states(ctx: click.Context, parameter: click.Parameter, value: str | None) -
     metavar="A,B",
     help="Only runs in these states: completed, failed, ...",
 )
-@click.option("--output-only", is_flag=True, help="Remove only the output of the tasks.")
-@click.option("--cache", is_flag=True, help="Remove all kept results of tasks and calls with cache=True.")
-@click.option("--results", is_flag=True, help="Remove saved results of flows instead of runs.")
+@click.option("--output-only", is_flag=True, help="Delete only the tasks' output.")
+@click.option("--cache", is_flag=True, help="Delete all cached results of tasks and calls with cache=True.")
+@click.option("--results", is_flag=True, help="Delete saved flow results instead of runs.")
 @click.option(
-    "--old-files", metavar="FOLDER|WORKFLOW", help="Remove the replaced files of these volumes instead of runs."
+    "--old-files", metavar="FOLDER|WORKFLOW", help="Delete the replaced files on these volumes instead of runs."
 )
-@click.option("--dry-run", is_flag=True, help="Only list what would be removed.")
+@click.option("--dry-run", is_flag=True, help="Show what would be deleted, without deleting it.")
 @user_options
 @yes_option
 @output_option
@@ -79,21 +82,21 @@ def gc(
     yes: bool,
     output: str,
 ) -> None:
-    """Remove ended runs permanently, with their logs, results, data and output.
+    """Permanently delete finished runs, with their logs, results, data and output.
 
-    Choose the runs with --older-than and --keep. If you use both, a run must match both; without them, no run is
-    removed. Open runs are never removed. The command also removes data that belong to no run, if an earlier gc has
-    found them at least a day before, and results of cache=True that were not used for 15 to 30 days.
+    Select runs with --older-than, --keep, or both; a run must then match both. Without these options no run is deleted,
+    and unfinished runs are never deleted. The command also deletes orphaned data that an earlier gc found at least a
+    day ago, and cached results (cache=True) that have not been used for 15 to 30 days.
 
-    It removes the environments of this host that were not used for 30 days, or for the time of --older-than.
+    Environments on this host are deleted if they have not been used for 30 days, or for the time in --older-than.
 
-    With --results, the options apply to saved results of flows: the name of the flow, and the last time of saving.
+    With --results, the options select saved flow results instead, by flow name and by when they were last saved.
 
-    With --old-files, it removes the files in .meshflow/old of a volume, or those that were replaced at least
-    --older-than ago. Measured data that an output has replaced may be among them. It also removes what killed uploads
-    have left a week ago or earlier.
+    --old-files deletes the files in a volume's .meshflow/old, or only those replaced at least --older-than ago. These
+    may include measured data that an output overwrote. It also deletes the remains of interrupted uploads that are at
+    least a week old.
 
-    No node needs to be up. If the command is interrupted, the next gc removes the rest.
+    The command works without a node. If it is interrupted, the next gc deletes the rest.
     """
     from meshflow.core.upkeep.cleaner import Rule
 

@@ -43,16 +43,16 @@ _MAX_CHARS = 25
     type=click.Choice(["text", "svg", "mermaid", "dot"]),
     default="text",
     show_default=True,
-    help="Form of the output.",
+    help="Output format.",
 )
 @click.option(
     "-O", "--output-file", type=click.File("w", lazy=True), default="-", metavar="FILE", help="Write to FILE."
 )
 @mesh_options
 def graph(reference: str, pairs: tuple[str, ...], form: str, output_file: IO[str]) -> None:
-    """Show the tasks of a workflow, or of a run with their states, and which task waits for which.
+    """Show the task graph of a workflow, or of a run with each task's state.
 
-    RUN is an id, the beginning of one, or @last (the default). A workflow may need arguments.
+    RUN is an ID, an ID prefix, or @last (the default). A workflow may need arguments.
     """
     write: Callable[[Mapping[str, Drawing]], str] = {
         "text": as_text,

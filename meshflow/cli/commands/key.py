@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 @click.group("key", context_settings=SETTINGS)
 def key() -> None:
-    """Manage the key of the mesh. Anybody who has it can run code on every node."""
+    """Manage the mesh key. Anyone who has the key can run code on every node."""
 
 
 @key.command("show", cls=Command)
@@ -29,7 +29,7 @@ def key() -> None:
 @output_option
 @mesh_options
 def show(secret: bool, output: str) -> None:
-    """Show where the key of the mesh is, and whether it can be used on several hosts."""
+    """Show where the mesh key is stored, and whether several hosts can use it."""
     from meshflow.network.folder import find_key, runtime_folder, state_path
 
     mesh = load_config().settings.mesh
@@ -61,7 +61,7 @@ def show(secret: bool, output: str) -> None:
 @key.command("make", cls=Command)
 @mesh_options
 def make() -> None:
-    """Make the key of this host's mesh permanent, so that you can copy it to other hosts. Running nodes continue."""
+    """Make this host's mesh key permanent, so that you can copy it to other hosts. Running nodes continue."""
     from meshflow.network.folder import runtime_folder, share_key, state_folder
 
     mesh = load_config().settings.mesh
@@ -72,14 +72,16 @@ def make() -> None:
 
 
 @key.command("rotate", cls=Command)
-@click.option("--keep-old", type=TIME, default=0.0, help="Accept the old key for this time, for hosts that are down.")
+@click.option(
+    "--keep-old", type=TIME, default=0.0, help="Keep accepting the old key for this long, for hosts that are down."
+)
 @mesh_options
 def rotate(keep_old: float) -> None:
     """Give all nodes a new key, and revoke the old one. Runs continue.
 
-    Prints the fingerprint of the new key. With --keep-old, nodes have both keys for this time, and use the old one. To
-    end this time earlier, or if this command was interrupted, use `meshflow key revoke` with the fingerprint of the old
-    key.
+    Prints the new key's fingerprint. With --keep-old, nodes hold both keys for that period and keep using the old one.
+    To end the period early, or to finish an interrupted rotation, run `meshflow key revoke` with the old key's
+    fingerprint.
     """
     with _key_change() as (change, ring):
         old = ring.keys[0]
@@ -97,10 +99,10 @@ def rotate(keep_old: float) -> None:
 @click.argument("fingerprint")
 @mesh_options
 def revoke(fingerprint: str) -> None:
-    """Remove one of two keys from all nodes, and close its connections. Runs continue.
+    """Remove one of the two keys from all nodes, and close the connections that use it. Runs continue.
 
-    Use the fingerprint of the old key to complete a rotation, or that of the new key to undo it. `meshflow key show`
-    prints both. This command prints the fingerprint of the remaining key.
+    Give the old key's fingerprint to complete a rotation, or the new key's to undo it. `meshflow key show` prints both.
+    Prints the remaining key's fingerprint.
     """
     with _key_change() as (change, ring):
         _revoke(change, fingerprint)

@@ -42,11 +42,11 @@ workflow.add_command(submit, "start")
 
 @workflow.command("stop", cls=Command)
 @click.argument("names", nargs=-1)
-@click.option("-y", "--yes", is_flag=True, help="Do not ask.")
+@click.option("-y", "--yes", is_flag=True, help="Do not ask for confirmation.")
 @user_options
 @mesh_options
 def stop_(names: tuple[str, ...], yes: bool) -> None:
-    """Stop the open runs of the workflows with these NAMES or ids; without names, all open runs."""
+    """Stop the unfinished runs with these workflow NAMES or IDs. Without NAMES, stop all of them."""
     from meshflow.client.offline import connect_or_offline
     from meshflow.workflows import stop_workflow
 
@@ -64,10 +64,10 @@ def stop_(names: tuple[str, ...], yes: bool) -> None:
 
 
 @workflow.command("status", cls=Command)
-@click.option("-d", "--details", is_flag=True, help="Show ids too.")
+@click.option("-d", "--details", is_flag=True, help="Show IDs too.")
 @mesh_options
 def status(details: bool) -> None:
-    """List the open runs."""
+    """List the unfinished runs."""
     config = load_config()
     with open_client(config) as client:
         records = client.runs(is_open=True)
@@ -91,12 +91,12 @@ def worker() -> None:
     "start", cls=Command, context_settings={**SETTINGS, "ignore_unknown_options": True, "allow_extra_args": True}
 )
 @click.option("-q", "--queues", default="workflow,dag,task", show_default=True, help="Queues to serve.")
-@click.option("-n", "--name", help="Name of the worker; %h is the host.")
-@click.option("-c", "--concurrency", type=click.IntRange(min=1), help="Tasks at once.")
+@click.option("-n", "--name", help="Worker name; %h stands for the host name.")
+@click.option("-c", "--concurrency", type=click.IntRange(min=1), help="Number of concurrent tasks.")
 @click.option("--config", metavar="FILE", help="Settings file to use.")
 @click.pass_context
 def start(ctx: click.Context, queues: str, name: str | None, concurrency: int | None, config: str | None) -> None:
-    """Run a worker until it is stopped. Options of Celery other than -c are ignored."""
+    """Run a worker until it is stopped. Celery options other than -c are ignored."""
     require_linux("`meshflow worker start`")
     from meshflow.cli.commands.node import node
     from meshflow.workers import full_name
@@ -110,10 +110,10 @@ def start(ctx: click.Context, queues: str, name: str | None, concurrency: int | 
 
 @worker.command("stop", cls=Command)
 @click.argument("ids", nargs=-1)
-@click.option("-y", "--yes", is_flag=True, help="Do not ask.")
+@click.option("-y", "--yes", is_flag=True, help="Do not ask for confirmation.")
 @mesh_options
 def stop_worker_(ids: tuple[str, ...], yes: bool) -> None:
-    """Drain the workers with these names or IDS; without names, all workers."""
+    """Drain the workers with these names or IDS. Without arguments, drain all workers."""
     from meshflow.workers import stop_worker
 
     config = load_config()
@@ -160,7 +160,7 @@ def _show_worker(each: "WorkerStats", jobs: "list[JobStats] | None") -> None:
 @click.option("-d", "--details", is_flag=True, help="Show queue, run and worker too.")
 @mesh_options
 def monitor(details: bool) -> None:
-    """Show the events of all jobs from now on, until Ctrl-C."""
+    """Show new events of all jobs until Ctrl-C."""
     from meshflow.workflows import events
 
     columns = (*_MONITOR_COLUMNS, *(_MONITOR_DETAILS if details else ()))

@@ -14,7 +14,7 @@ from meshflow.core.reasons import format_names
 @click.group("limits", context_settings=SETTINGS, invoke_without_command=True)
 @click.pass_context
 def limits(ctx: click.Context) -> None:
-    """Limit all tasks and calls with needs={"NAME": 1}, in the whole mesh."""
+    """Manage mesh-wide limits for tasks and calls with needs={"NAME": 1}."""
     if ctx.invoked_subcommand is None:
         with list_.make_context("list", [], parent=ctx) as own:
             list_.invoke(own)
@@ -23,10 +23,10 @@ def limits(ctx: click.Context) -> None:
 @limits.command("set", cls=Command)
 @click.argument("name")
 @click.argument("count", type=int, required=False)
-@click.option("--rate", metavar="RATE", help="The most starts in a period: 5/s, 30/m, 1000/h or 1/2s.")
+@click.option("--rate", metavar="RATE", help="Maximum number of starts per period, such as 5/s, 30/m, 1000/h or 1/2s.")
 @mesh_options
 def set_(name: str, count: int | None, rate: str | None) -> None:
-    """Create or replace a limit of COUNT at a time, of a rate, or of both."""
+    """Create or replace a limit: at most COUNT at a time, a maximum rate, or both."""
     with open_reader() as client:
         client.limits.set(name, count, rate=rate)
         _show([each for each in client.limits.all() if each.name == name])

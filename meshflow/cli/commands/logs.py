@@ -34,10 +34,14 @@ _REDRAW_S = 0.2
 
 @command("logs")
 @click.argument("reference", metavar="RUN[/TASK]", default=LAST, shell_complete=runs)
-@click.option("-f", "--follow", is_flag=True, help="Continue until the run ends; the exit code tells how it ended.")
-@click.option("-t", "--task", metavar="NAME", help="Only this task or dag run; DAG/TASK if several dags have one.")
+@click.option(
+    "-f", "--follow", is_flag=True, help="Follow the output until the run ends. The exit code shows how it ended."
+)
+@click.option(
+    "-t", "--task", metavar="NAME", help="Only this task or dag run. Use DAG/TASK if several dags have such a task."
+)
 @click.option("--attempt", type=click.IntRange(min=1), metavar="N", help="Only this attempt.")
-@click.option("--timestamps", is_flag=True, help="Show the time of each line, and the node of its task.")
+@click.option("--timestamps", is_flag=True, help="Show each line's time and node.")
 @click.option("--errors", is_flag=True, help="Show why tasks failed: node, traceback and last output.")
 @output_option
 @mesh_options
@@ -52,7 +56,7 @@ def logs(
     errors: bool,
     output: str,
 ) -> None:
-    """Show the output of the tasks of RUN (an id, the beginning of one, a workflow, or @last, which is the default)."""
+    """Show the output of a run's tasks. RUN is an ID, an ID prefix, a workflow name, or @last (the default)."""
     run, _, named = reference.partition("/")
     task = task or named or None
     with open_client() if follow else open_reader() as client:

@@ -21,24 +21,36 @@ if TYPE_CHECKING:
 
 @command("node")
 @click.option("-q", "--queues", metavar="A,B", help="Queues to serve.  [default: workflow,dag,task]")
-@click.option("-s", "--slots", type=click.IntRange(min=1), metavar="N", help="Tasks at once.  [default: one per core]")
+@click.option(
+    "-s",
+    "--slots",
+    type=click.IntRange(min=1),
+    metavar="N",
+    help="Number of concurrent tasks.  [default: one per core]",
+)
 @resource_options
-@click.option("--name", metavar="NAME", help="Name of the node.  [default: host and process id]")
-@click.option("--join", multiple=True, metavar="HOST:PORT", help="A node of the mesh on another host.")
+@click.option("--name", metavar="NAME", help="Node name.  [default: host name and process ID]")
+@click.option("--join", multiple=True, metavar="HOST:PORT", help="Join the mesh through this node on another host.")
 @click.option("--bind", metavar="HOST[:PORT]", help="Address to listen on.  [default: loopback only]")
-@click.option("--advertise", metavar="HOST", help="Address of this node for others, if it differs from --bind.")
+@click.option(
+    "--advertise", metavar="HOST", help="Address at which other nodes reach this one, if it differs from --bind."
+)
 @click.option("--toward", hidden=True, help="A host that will join; the main address is the one that leads there.")
-@click.option("--key-file", metavar="FILE", help="The key of the mesh.")
+@click.option("--key-file", metavar="FILE", help="File with the mesh key.")
 @click.option("--store", metavar="URL", help="mongodb://... or the path of a file.  [default: the embedded store]")
-@click.option("--mesh", metavar="NAME", help="Name of the mesh, by which nodes on one host find each other.")
+@click.option("--mesh", metavar="NAME", help="Mesh name. Nodes on one host use it to find each other.")
 @click.option(
     "--preset",
     type=click.Choice(["local", "lan", "wan"]),
-    help="How soon a silent node is declared dead.  [default: by --bind]",
+    help="How soon an unresponsive node is declared dead.  [default: depends on --bind]",
 )
-@click.option("--lifetime", "lifetime_s", type=POSITIVE_TIME, help="Run only tasks, and end within this time: 8h.")
-@click.option("--idle", "idle_s", type=POSITIVE_TIME, help="With --lifetime: end when idle.  [default: 5m]")
-@click.option("--redis-port", type=click.IntRange(1, 65535), metavar="PORT", help="Serve Redis clients at this port.")
+@click.option(
+    "--lifetime", "lifetime_s", type=POSITIVE_TIME, help="Run only tasks, and exit within this time, such as 8h."
+)
+@click.option(
+    "--idle", "idle_s", type=POSITIVE_TIME, help="With --lifetime, exit after being idle for this long.  [default: 5m]"
+)
+@click.option("--redis-port", type=click.IntRange(1, 65535), metavar="PORT", help="Serve Redis clients on this port.")
 @click.option(
     "--web",
     "web_port",
@@ -49,7 +61,7 @@ if TYPE_CHECKING:
     help=f"Also serve the dashboard, as `meshflow web` does.  [default port: {PORT}]",
 )
 @click.option("--quiet", is_flag=True, help="Log warnings only.")
-@click.option("--log-format", type=click.Choice(["text", "json"]), default="text", help="Format of the log.")
+@click.option("--log-format", type=click.Choice(["text", "json"]), default="text", help="Log format.")
 @click.option("--until-eof", is_flag=True, hidden=True, help="Stop when stdin ends; print a line when ready.")
 @mesh_options
 @click.pass_context
@@ -63,10 +75,10 @@ def node(
     web_port: int | None,
     **given: Any,
 ) -> None:
-    """Run a node until Ctrl-C, which drains it; a second Ctrl-C ends it at once.
+    """Run a node. Ctrl-C lets its running tasks finish; a second Ctrl-C stops it immediately.
 
-    The first node on a host starts a mesh. Further nodes on that host find it automatically. A node on another host
-    needs --join and the key of the mesh.
+    The first node on a host starts a mesh, and other nodes on that host join it automatically. A node on another host
+    needs --join and the mesh key.
     """
     from meshflow.logger import install
     from meshflow.processes.supervisor.launcher import started_early

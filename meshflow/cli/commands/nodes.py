@@ -11,7 +11,7 @@ from meshflow.client.pools import pools_of
 @output_option
 @mesh_options
 def nodes(output: str) -> None:
-    """List the nodes of the mesh, with their queues and their current work, and pools with their jobs."""
+    """List the nodes with their queues and current work, and the pools with their jobs."""
     with open_client() as client:
         reports = client.nodes()
         pools, problems = pools_of(client.mesh, reports)

@@ -27,9 +27,9 @@ _references = click.argument("references", nargs=-1, required=True, metavar="RUN
 @output_option
 @mesh_options
 def pause(references: tuple[str, ...], yes: bool, output: str) -> None:
-    """Pause runs: running tasks finish, and no further task starts until `meshflow resume`.
+    """Pause runs. Running tasks finish, and no new tasks start until `meshflow resume`.
 
-    RUN is an id, the beginning of one, @last, or the name of a workflow (all its open runs).
+    RUN is an ID, an ID prefix, @last, or a workflow name (all its unfinished runs).
     """
     _change(references, "pause", "is paused", output, yes=yes)
 
@@ -41,9 +41,9 @@ def pause(references: tuple[str, ...], yes: bool, output: str) -> None:
 @output_option
 @mesh_options
 def resume(references: tuple[str, ...], yes: bool, output: str) -> None:
-    """Let paused runs continue.
+    """Resume paused runs.
 
-    RUN is an id, the beginning of one, @last, or the name of a workflow (all its open runs).
+    RUN is an ID, an ID prefix, @last, or a workflow name (all its unfinished runs).
     """
     _change(references, "resume", "continues", output, yes=yes)
 

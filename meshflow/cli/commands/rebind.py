@@ -9,13 +9,13 @@ from meshflow.cli.base import command, echo, load_config, mesh_options
 
 @command("rebind")
 @click.argument("folder")
-@click.option("--from", "former", required=True, metavar="HOST", help="The host that had the folder, and is gone.")
+@click.option("--from", "former", required=True, metavar="HOST", help="The lost host that had the folder.")
 @click.option("--to", "host", metavar="HOST", help="The host that has the folder now.  [default: this host]")
 @mesh_options
 def rebind(folder: str, former: str, host: str | None) -> None:
-    """Let the runs and schedules that used FOLDER on a host that is gone use the same path on another host.
+    """After the host with FOLDER is lost, point its runs and schedules to the same path on another host.
 
-    Restore the files there first. This includes the folders below FOLDER, and holds until the former host returns.
+    Restore the files on the new host first. The change includes subfolders, and lasts until the original host returns.
     """
     from meshflow.client.client import Client
     from meshflow.session.runs.rebinding import rebind_folder

@@ -15,10 +15,10 @@ from meshflow.client.documents import listing, registration_document
 @output_option
 @mesh_options
 def register(workflow: str, output: str) -> None:
-    """Save WORKFLOW in the store of the mesh, so that you can submit it by name from any host, without its files.
+    """Save WORKFLOW in the mesh, so that you can submit it by name from any host, without its files.
 
     WORKFLOW is a name (see `meshflow workflows`), a Python file, or a YAML file with a flow of flows or a template.
-    Prints the name with the version: 1, 2 and so on. If the same content is already registered, it keeps its version.
+    Prints the name and its version number. Registering the same content again does not create a new version.
     """
     from meshflow.client.resolver import load_flow, resolve
 
@@ -38,9 +38,9 @@ def register(workflow: str, output: str) -> None:
 @output_option
 @mesh_options
 def unregister(flow: str, output: str) -> None:
-    """Remove a registered workflow from the store of the mesh permanently: one version, or all.
+    """Permanently remove one version of a registered workflow, or all versions.
 
-    Its runs and schedules continue. The number of a removed version is not used again.
+    The workflow's runs and schedules continue. Version numbers are never reused.
     """
     from meshflow.client.resolver import name_and_version
     from meshflow.flows.registry import unregister

@@ -17,13 +17,13 @@ from meshflow.views.references import LAST
     "--output-file",
     type=click.Path(dir_okay=False, path_type=Path),
     metavar="FILE",
-    help="Where to write it.  [default: WORKFLOW-ID.html]",
+    help="File to write.  [default: WORKFLOW-ID.html]",
 )
 @mesh_options
 def report(run: str, output_file: Path | None) -> None:
-    """Write one HTML file that shows RUN: graph, timeline, tasks, output, result, arguments, code and versions.
+    """Write an HTML report of RUN: graph, timeline, tasks, output, result, arguments, code and versions.
 
-    It opens in any browser, without a mesh and offline.
+    The report is a single file that opens in any browser, and needs neither a mesh nor a network.
     """
     from meshflow.web.report import file_name
     from meshflow.web.report import report as written

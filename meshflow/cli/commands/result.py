@@ -30,8 +30,12 @@ _MAX_NAMED = 3
 @click.argument("reference", metavar="RUN[/TASK]", default=LAST, shell_complete=runs)
 @click.argument("named", metavar="[TASK]", required=False, shell_complete=tasks)
 @file_option
-@click.option("-k", "--key", "keys", multiple=True, metavar="KEY", help="Only this entry of a dictionary or a list.")
-@click.option("--rows", "as_rows", is_flag=True, help="Each row of a map, with its input, state, and value or error.")
+@click.option(
+    "-k", "--key", "keys", multiple=True, metavar="KEY", help="Print only this entry of a dictionary or list."
+)
+@click.option(
+    "--rows", "as_rows", is_flag=True, help="Print each row of a map with its input, state, and value or error."
+)
 @output_option
 @mesh_options
 def result(
@@ -39,9 +43,9 @@ def result(
 ) -> None:
     """Print the result of a run, or of one of its tasks, or write it to a file.
 
-    RUN is an id, the beginning of one, a workflow's name, or @last (the default). Without TASK, the command waits for
-    the end of the run, and prints what its last task returned. Of a map that is not complete, it gives all rows, and
-    then fails, unless --rows has asked for them.
+    RUN is an ID, an ID prefix, a workflow name, or @last (the default). Without TASK, the command waits for the run to
+    end, and prints what its last task returned. For an incomplete map, the command prints all rows and then fails,
+    unless you pass --rows.
     """
     from meshflow.session.connection.mesh import NoMesh
     from meshflow.session.runs.results import RunFailed

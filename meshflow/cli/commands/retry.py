@@ -25,14 +25,14 @@ from meshflow.views.references import LAST
 @click.argument("reference", metavar="[RUN]", default=LAST, shell_complete=runs)
 @click.argument("pairs", nargs=-1, metavar="[NAME=VALUE]...")
 @params_option
-@click.option("--dry-run", is_flag=True, help="Only print which tasks would run again, and why.")
-@click.option("--same-code", is_flag=True, help="Use the code of the old run, and ignore all changes.")
-@click.option("--again", multiple=True, metavar="TASK", help="Run this task again in any case; may be repeated.")
+@click.option("--dry-run", is_flag=True, help="Show which tasks would run again and why, without running them.")
+@click.option("--same-code", is_flag=True, help="Use the original run's code, and ignore all changes.")
+@click.option("--again", multiple=True, metavar="TASK", help="Rerun this task even if it is up to date (repeatable).")
 @keep_going_option
 @remake_option
 @waiting_options
-@click.option("--rerun-at-most-once", is_flag=True, help="Also repeat at_most_once tasks that may have run.")
-@click.option("-s", "--slots", type=click.IntRange(min=1), metavar="N", help="Tasks at once.")
+@click.option("--rerun-at-most-once", is_flag=True, help="Also rerun at_most_once tasks that may already have run.")
+@click.option("-s", "--slots", type=click.IntRange(min=1), metavar="N", help="Number of concurrent tasks.")
 @resource_options
 @file_option
 @output_option
@@ -47,15 +47,14 @@ def retry(
     output: str,
     **options: Any,
 ) -> None:
-    """Run the tasks of RUN that did not complete or have changed, and all that depend on them, as a new run.
+    """Rerun the incomplete and changed tasks of RUN, and the tasks that depend on them, as a new run.
 
-    RUN is the id of an ended run, the beginning of the id, the name of a workflow (its newest run), or @last, which is
-    the default. The new run uses the current code, and the arguments of RUN, except those that you give here. Prints
-    which tasks run again and why, and the id of the new run. All other tasks keep their results, and the data that they
-    have stored.
+    RUN is a run that has ended: an ID, an ID prefix, a workflow name (its newest run), or @last (the default). The new
+    run uses the current code and the arguments of RUN, unless you override them here. Prints which tasks run again and
+    why, and the new run's ID. All other tasks keep their results and stored data.
 
-    A run of `meshflow run` is retried as it was started: in the foreground, on this machine, in its folder. Only then,
-    --slots, --memory, --gpus, --offers and -O apply; by default they are those of RUN.
+    A run that `meshflow run` started is retried the same way: in the foreground, on this machine, in its folder.
+    --slots, --memory, --gpus, --offers and -O apply only to such runs, and default to the values of RUN.
     """
     if "=" in reference:
         reference, pairs = LAST, (reference, *pairs)

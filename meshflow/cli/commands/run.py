@@ -45,12 +45,20 @@ if TYPE_CHECKING:
 @trace_option
 @part_options
 @plan_options
-@click.option("-s", "--slots", type=click.IntRange(min=1), metavar="N", help="Tasks at once.  [default: one per core]")
-@click.option("--debug", is_flag=True, help="If a task fails or calls breakpoint(), go on as `meshflow debug` does.")
-@click.option("--temporary", is_flag=True, help="Keep neither the run nor its cache, and use no earlier cache.")
+@click.option(
+    "-s",
+    "--slots",
+    type=click.IntRange(min=1),
+    metavar="N",
+    help="Number of concurrent tasks.  [default: one per core]",
+)
+@click.option(
+    "--debug", is_flag=True, help="Open the debugger if a task fails or calls breakpoint(), like `meshflow debug`."
+)
+@click.option("--temporary", is_flag=True, help="Do not save the run, and do not read or write the persistent cache.")
 @resource_options
 @timeout_option
-@click.option("-o", "--output", type=click.Choice(["text", "json"]), default="text", help="Format of the output.")
+@click.option("-o", "--output", type=click.Choice(["text", "json"]), default="text", help="Output format.")
 @file_option
 @mesh_options
 @click.pass_context
@@ -78,13 +86,13 @@ def run(
     output_file: Path | None,
     **resources: object,
 ) -> None:
-    """Run WORKFLOW (a name, see `meshflow workflows`, a Python file, or a YAML file with a flow of flows or a
-    template), show it until it ends, and print its result.
+    """Run WORKFLOW, show its progress, and print its result.
 
-    The tasks run on this machine, and end with the command; with --connect, they run on that mesh, with the declared
-    files of this project. The run and its cache are kept, so `meshflow explain`, `debug`, `retry`, `logs` and
-    `result` work afterwards without a node.
-    A result that cannot be printed whole, such as a picture, is kept in a file. The exit code tells how the run ended.
+    WORKFLOW is a name (see `meshflow workflows`), a Python file, or a YAML file with a flow of flows or a template. The
+    tasks run on this machine and end with the command. With --connect, they run on that mesh and get this project's
+    declared files. The run and its cache are saved, so `meshflow explain`, `debug`, `retry`, `logs` and `result` work
+    afterwards without a node. A result that cannot be printed in full, such as an image, is saved to a file. The exit
+    code shows how the run ended.
     """
     from meshflow.session.runs.part import Part
 

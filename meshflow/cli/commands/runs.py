@@ -51,11 +51,20 @@ _MAX_FILES = 3
 
 @command("runs")
 @click.argument("words", nargs=-1, metavar="[WORKFLOW] [NAME=VALUE]...", shell_complete=workflows)
-@click.option("--file", metavar="FILE", help="Only runs that have made or read this file.")
+@click.option("--file", metavar="FILE", help="Only runs that wrote or read this file.")
 @click.option("--state", "states", type=click.Choice(_STATES), multiple=True, help="Only runs in this state.")
-@click.option("--since", metavar="WHEN", help="Only runs since a time (today, 2026-03-01), or for this long (7d).")
-@click.option("--before", metavar="WHEN", help="Only earlier runs.")
-@click.option("-l", "--limit", type=click.IntRange(min=0), default=20, show_default=True, help="0: all.")
+@click.option(
+    "--since", metavar="WHEN", help="Only runs since this time (today, 2026-03-01), or within this period (7d)."
+)
+@click.option("--before", metavar="WHEN", help="Only runs before this time.")
+@click.option(
+    "-l",
+    "--limit",
+    type=click.IntRange(min=0),
+    default=20,
+    show_default=True,
+    help="Number of runs to show; 0 shows all.",
+)
 @user_options
 @output_option
 @mesh_options
@@ -68,9 +77,9 @@ def runs(
     limit: int,
     output: str,
 ) -> None:
-    """List runs, newest first: those of a WORKFLOW, with these arguments or rows, or that have used a file.
+    """List runs, newest first. Filter them by WORKFLOW, by argument or row values, or by a file they used.
 
-    A VALUE and a FILE may contain *, and may be the end of a path.
+    VALUE and FILE may contain *, and may be just the end of a path.
     """
     from meshflow.client.run_search import RunSearch
 

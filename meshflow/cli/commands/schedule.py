@@ -48,22 +48,28 @@ def _check_quoted(ctx: click.Context, parameter: click.Parameter, value: str) ->
 
 @click.group("schedule", context_settings=SETTINGS)
 def schedule() -> None:
-    """Run workflows regularly, or for files that arrive. Each time or file gets one run, whichever node dies."""
+    """Run workflows on a schedule, or when files arrive. Each time or file gets exactly one run, even if a node
+    dies."""
 
 
 @schedule.command("add", cls=Command)
 @click.argument("cron", callback=_check_quoted)
 @workflow_arguments
-@click.option("-z", "--timezone", metavar="NAME", help="Time zone of CRON: Europe/Berlin. Default: that of this host.")
+@click.option(
+    "-z",
+    "--timezone",
+    metavar="NAME",
+    help="Time zone for CRON, such as Europe/Berlin. The default is this host's time zone.",
+)
 @click.option(
     "--missed",
     type=click.Choice([each.value for each in Missed]),
     default=Missed.LATEST.value,
     show_default=True,
-    help="For times at which no node was up: one run for all of them, no run, or one for each of the last 100.",
+    help="What to do about times missed while no node was up: run once, skip them, or run each of the last 100.",
 )
 @click.option("--no-overlap", is_flag=True, help="Do not start a run before the previous one has ended.")
-@click.option("-k", "--keep-data", is_flag=True, help="Keep the data store and large results of completed runs.")
+@click.option("-k", "--keep-data", is_flag=True, help="Keep the data store and large results after a run completes.")
 @keep_going_option
 @placement_options
 @environment_option
@@ -83,14 +89,14 @@ def add(
     output: str,
     **placement: Any,
 ) -> None:
-    """Run WORKFLOW at all times that match CRON: minute, hour, day of month, month, day of week.
+    """Run WORKFLOW on a CRON schedule: minute, hour, day of month, month, day of week.
 
     \b
       meshflow schedule add "0 6 * * mon-fri" calibrate
       meshflow schedule add "*/15 * * * *" archive folder=/data --no-overlap
 
-    The schedule contains a copy of the script, which runs anew at each time. After editing it, use `schedule update`.
-    Prints the id of the schedule.
+    The schedule stores a copy of the script and executes that copy each time. After editing the script, run `schedule
+    update`. Prints the schedule's ID.
     """
     from meshflow.interpreter.variable_reads import record_variable_reads
 
@@ -119,18 +125,26 @@ def add(
 @schedule.command("watch", cls=Command)
 @click.argument("files")
 @workflow_arguments
-@click.option("--quiet-for", type=TIME, default="5s", show_default=True, help="How long a complete file is unchanged.")
-@click.option("--ready", metavar="PATTERN", help="A marker beside each complete file: '$sample.done'.")
-@click.option("--existing", is_flag=True, help="Also start runs for the files that are there already.")
+@click.option(
+    "--quiet-for",
+    type=TIME,
+    default="5s",
+    show_default=True,
+    help="How long a file must stay unchanged to count as complete.",
+)
+@click.option(
+    "--ready", metavar="PATTERN", help="Marker file that shows that a file is complete, such as '$sample.done'."
+)
+@click.option("--existing", is_flag=True, help="Also process the files that already exist.")
 @click.option(
     "--max-parallel",
     type=click.IntRange(min=1),
     default=20,
     show_default=True,
     metavar="N",
-    help="The most runs that are open at a time.",
+    help="Maximum number of unfinished runs.",
 )
-@click.option("-k", "--keep-data", is_flag=True, help="Keep the data store and large results of completed runs.")
+@click.option("-k", "--keep-data", is_flag=True, help="Keep the data store and large results after a run completes.")
 @keep_going_option
 @placement_options
 @environment_option
@@ -151,15 +165,16 @@ def watch(
     output: str,
     **placement: Any,
 ) -> None:
-    """Run WORKFLOW once for each complete file that fits FILES. The placeholders become its arguments.
+    """Run WORKFLOW once for each complete file that matches FILES. Placeholders become the workflow's arguments.
 
     \b
       meshflow schedule watch '/data/raw/$sample.h5' reduce
       meshflow schedule watch 'data/*.csv' pipeline.py
 
-    A workflow without such parameters finds its files itself, and gets one run for all that have arrived.
+    A workflow without matching parameters must find its own files, and runs once for each batch of new files.
 
-    Files that arrive while no node is up get their runs later. The watch contains a copy of the script. Prints its id.
+    Files that arrive while no node is up are processed later. The watch stores a copy of the script. Prints the watch's
+    ID.
     """
     from meshflow.client.watches import make_watch, row_names
     from meshflow.interpreter.variable_reads import record_variable_reads
@@ -191,7 +206,7 @@ def watch(
 @output_option
 @mesh_options
 def list_(output: str) -> None:
-    """List all schedules, with their next time and their last run."""
+    """List all schedules with their next time and last run."""
     with open_client() as client:
         plans = [plan for plan in client.schedules.all() if matches_user(plan.user, selected_user())]
     if output == "json":
@@ -227,10 +242,11 @@ def list_(output: str) -> None:
 @yes_option
 @mesh_options
 def update(reference: str | None, workflow: str | None, yes: bool) -> None:
-    """Give a schedule the current code. Without SCHEDULE: all outdated ones of this project.
+    """Update a schedule to the current code. Without SCHEDULE, update all outdated schedules of this project.
 
-    It keeps its id, typed arguments, variables and options, and a watch repeats no file. Its --params files are read
-    again. WORKFLOW is only needed if the schedule was not added from a script, or the script has moved. Prints the ids.
+    A schedule keeps its ID, command-line arguments, variables and options, and a watch does not process any file again.
+    --params files are read again. WORKFLOW is needed only if the script has moved, or if the schedule was not added
+    from a script. Prints the IDs.
     """
     with open_client() as client:
         references = _outdated_in_project(client) if reference is None else [reference]
@@ -255,7 +271,7 @@ def _outdated_in_project(client: "Client") -> list[str]:
 @yes_option
 @mesh_options
 def remove(reference: str, yes: bool) -> None:
-    """Remove a schedule: its id, the beginning of the id, or its workflow. Runs that have started continue."""
+    """Remove a schedule. SCHEDULE is an ID, an ID prefix or a workflow name. Runs that have started continue."""
     with open_client() as client:
         click.echo(client.schedules.remove(_confirmed_id(client, reference, "Remove", yes=yes)))
 
@@ -277,7 +293,7 @@ def pause(reference: str, yes: bool) -> None:
 @yes_option
 @mesh_options
 def resume(reference: str, yes: bool) -> None:
-    """Resume a paused schedule, from its next time on."""
+    """Resume a paused schedule at its next scheduled time."""
     with open_client() as client:
         click.echo(client.schedules.resume(_confirmed_id(client, reference, "Resume", yes=yes)))
 

@@ -23,18 +23,19 @@ from meshflow.views.references import Ambiguous
 @click.argument("name")
 @click.argument("value")
 @click.option(
-    "--id", "wait_id", metavar="ID", help="Answer only this wait, and fail if it is closed. `status` shows it."
+    "--id", "wait_id", metavar="ID", help="Answer only the wait with this ID (see `status`), and fail if it has ended."
 )
-@click.option("--key", metavar="KEY", help="Any text. Sending the value again with this key has no effect.")
-@click.option("--force", is_flag=True, help="Send the value although NAME looks misspelt.")
+@click.option("--key", metavar="KEY", help="Idempotency key: sending again with the same KEY has no effect.")
+@click.option("--force", is_flag=True, help="Send the value even if NAME looks misspelled.")
 @user_options
 @output_option
 @mesh_options
 def send(reference: str, name: str, value: str, wait_id: str | None, key: str | None, force: bool, output: str) -> None:
-    """Send VALUE to a `wait_for(NAME)` of a run. Without --id, the next wait gets it, even a later one.
+    """Send VALUE to a run's `wait_for(NAME)`. Without --id, the next wait receives the value, even if that wait has not
+    started yet.
 
-    RUN is an id, the beginning of one, @last, or the name of a workflow with one open run. VALUE is yes, no, a number,
-    JSON, or else a text.
+    RUN is an ID, an ID prefix, @last, or the name of a workflow with one unfinished run. VALUE is yes, no, a number or
+    JSON; anything else is sent as a string.
     """
     from meshflow.client.client import Client
     from meshflow.models.sent_values import TypedText

@@ -75,15 +75,19 @@ _STATE_PRIORITY = (State.FAILED, State.ABORTED, State.LOST, State.RUNNING, State
 
 @command("status")
 @click.argument("run", required=False, shell_complete=runs)
-@click.option("-l", "--limit", type=click.IntRange(min=1), default=10, show_default=True, help="Ended runs to show.")
-@click.option("-a", "--all", "shows_all", is_flag=True, help="Show every task of a large RUN, as pipes get them.")
+@click.option(
+    "-l", "--limit", type=click.IntRange(min=1), default=10, show_default=True, help="Number of finished runs to show."
+)
+@click.option(
+    "-a", "--all", "shows_all", is_flag=True, help="Show every task of a large RUN. Piped output always does."
+)
 @user_options
 @output_option
 @mesh_options
 def status(run: str | None, limit: int, shows_all: bool, output: str) -> None:
-    """Show the mesh: its nodes, its runs, and problems that a person must solve.
+    """Show the mesh's nodes and runs, and any problems that need your attention.
 
-    With RUN (an id, the beginning of one, the name of a workflow, or @last), show its dags and tasks.
+    With RUN (an ID, an ID prefix, a workflow name, or @last), show that run's dags and tasks.
     """
     config = load_config()
     with open_client(config) if run is None else open_reader(config) as client:

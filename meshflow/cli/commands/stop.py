@@ -31,16 +31,17 @@ if TYPE_CHECKING:
 
 @command("stop")
 @click.argument("references", nargs=-1, required=True, metavar="REF...", shell_complete=runs_and_nodes)
-@click.option("--reason", default="", help="Why; shown with the run.")
+@click.option("--reason", default="", help="A reason to show with the run.")
 @user_options
 @yes_option
 @output_option
 @mesh_options
 def stop(references: tuple[str, ...], reason: str, yes: bool, output: str) -> None:
-    """Stop runs: no new tasks start, and running tasks finish. Or drain nodes.
+    """Stop runs or drain nodes. Running tasks finish, and no new tasks start.
 
-    REF is a run (an id, the beginning of one, @last, or the name of a workflow: all its open runs), or a node (name or
-    id). A node finishes or returns its tasks, and leaves the mesh. A lost node is dismissed, which ends its warning.
+    REF is a run or a node. A run is an ID, an ID prefix, @last, or a workflow name (all its unfinished runs). A node is
+    a name or an ID; it finishes or returns its tasks, and then leaves the mesh. Stopping a lost node clears the warning
+    about it.
     """
     with open_controller() as client:
         _show(_end_all(client, references, Stop.STOP, reason, yes=yes), output)
@@ -48,15 +49,15 @@ def stop(references: tuple[str, ...], reason: str, yes: bool, output: str) -> No
 
 @command("cancel")
 @click.argument("references", nargs=-1, required=True, metavar="RUN...", shell_complete=runs)
-@click.option("--reason", default="", help="Why; shown with the run.")
+@click.option("--reason", default="", help="A reason to show with the run.")
 @user_options
 @yes_option
 @output_option
 @mesh_options
 def cancel(references: tuple[str, ...], reason: str, yes: bool, output: str) -> None:
-    """End runs at once: running tasks are killed.
+    """Cancel runs immediately, and kill their running tasks.
 
-    RUN is an id, the beginning of one, @last, or the name of a workflow (all its open runs).
+    RUN is an ID, an ID prefix, @last, or a workflow name (all its unfinished runs).
     """
     with open_controller() as client:
         _show(_end_all(client, references, Stop.CANCEL, reason, yes=yes), output)

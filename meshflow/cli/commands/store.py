@@ -17,7 +17,7 @@ _URL = click.option("--store", "url", default="", metavar="URL", help="mongodb:/
 
 @click.group("store", context_settings=SETTINGS)
 def store() -> None:
-    """Back up the store with all runs, or keep it on up to three hosts."""
+    """Back up or restore the store, or replicate it on up to three hosts."""
 
 
 @store.command("backup", cls=Command)
@@ -25,9 +25,10 @@ def store() -> None:
 @_URL
 @mesh_options
 def backup(file: Path, url: str) -> None:
-    """Write all of the store to FILE. Runs continue.
+    """Back up the whole store to FILE. Runs continue.
 
-    The backup has runs, results, output, schedules, registered workflows and the cache, but not the files on volumes.
+    The backup contains runs, results, output, schedules, registered workflows and the cache, but not the files on
+    volumes.
     """
     from meshflow.client.documents import size
 
@@ -40,10 +41,10 @@ def backup(file: Path, url: str) -> None:
 @_URL
 @mesh_options
 def restore(file: Path, url: str) -> None:
-    """Add the content of the backup FILE to the store, of whichever kind. Runs continue.
+    """Add the contents of the backup FILE to any kind of store. Runs continue.
 
-    What the store has already is not changed. Runs that were open continue, and schedules start. A damaged FILE is
-    refused before anything changes. If the command is interrupted, repeat it.
+    Existing data is not changed. Unfinished runs in the backup resume, and its schedules start. A damaged FILE is
+    refused before anything changes. If the command is interrupted, run it again.
     """
     imported = _admin(url).restore(file.expanduser())
     present = f"; {imported.present_count} more were there already" if imported.present_count else ""
@@ -59,10 +60,10 @@ def restore(file: Path, url: str) -> None:
 @store.command("replicate", cls=Command)
 @mesh_options
 def replicate() -> None:
-    """Keep the store on up to three hosts from now on, so that any one may be lost.
+    """Replicate the store on up to three hosts, so that it survives the loss of any one.
 
-    Type this once, on the host with the embedded store. Each host that is to keep a replica needs mongod. Runs pause
-    while the store is copied.
+    Run this once, on the host with the embedded store. Every host that keeps a replica needs mongod. Runs pause while
+    the store is copied.
     """
     admin = _admin()
     if admin.is_replicated:
@@ -76,7 +77,7 @@ def replicate() -> None:
 @store.command("embed", cls=Command)
 @mesh_options
 def embed() -> None:
-    """Move a replicated store into the embedded store of this host. Runs pause while it is copied."""
+    """Move a replicated store into this host's embedded store. Runs pause during the copy."""
     admin = _admin()
     if not admin.is_replicated:
         echo("the store is not replicated")
@@ -87,12 +88,13 @@ def embed() -> None:
 
 
 @store.command("lead", cls=Command)
-@click.option("--accept-loss", is_flag=True, help="Also if the lost hosts may have had the last writes.")
+@click.option("--accept-loss", is_flag=True, help="Proceed even if only the lost hosts may have the latest writes.")
 @mesh_options
 def lead(accept_loss: bool) -> None:
-    """Let the replica of this host go on alone, after the others were lost.
+    """Continue with only this host's replica after the others were lost.
 
-    Type it on one host only. With two hosts, nothing is lost. The others catch up if they come back.
+    Run this on one host only. If the store had two replicas, no data is lost. The other replicas catch up if they
+    return.
     """
     _admin().lead(accepts_loss=accept_loss)
     echo("the store goes on")
@@ -101,10 +103,10 @@ def lead(accept_loss: bool) -> None:
 @store.command("reclaim-keys", cls=Command)
 @mesh_options
 def reclaim_keys() -> None:
-    """Let the Redis keys go on with this host, after most hosts that had them are gone for good.
+    """Serve the Redis keys from this host after most of their hosts were permanently lost.
 
-    Type it on one host only, whose node answers CLUSTERDOWN. The keys come from its copy, or else from their last save.
-    If the other hosts come back, what they have written meanwhile is lost.
+    Run this on one host only, whose node answers CLUSTERDOWN. The keys come from that node's copy, or else from their
+    last save. If the other hosts return, anything they wrote in the meantime is lost.
     """
     from meshflow.keyspace.vote_file import VoteFile
     from meshflow.network.folder import state_folder

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 @command("submit")
 @workflow_arguments
 @waiting_options
-@click.option("-k", "--keep-data", is_flag=True, help="Keep the data store and large results of a completed run.")
+@click.option("-k", "--keep-data", is_flag=True, help="Keep the data store and large results after the run completes.")
 @keep_going_option
 @remake_option
 @trace_option
@@ -36,11 +36,17 @@ if TYPE_CHECKING:
 @environment_option
 @part_options
 @plan_options
-@click.option("--priority", type=int, default=0, metavar="N", help="Larger numbers get slots first; the default is 0.")
-@click.option("--id", metavar="TEXT", help="Makes it safe to repeat: the same TEXT gives the same run.")
-@click.option("--warm", is_flag=True, help="Use the processes of earlier warm runs of the same code.")
-@click.option("--in", "delay", metavar="TIME", help="Start after this time: 10m, 12h, 2d.")
-@click.option("--at", "moment", metavar="MOMENT", help="Start at this time: 18:00, or 2026-12-24T18:00.")
+@click.option(
+    "--priority",
+    type=int,
+    default=0,
+    metavar="N",
+    help="Runs with a higher priority get slots first. The default is 0.",
+)
+@click.option("--id", metavar="TEXT", help="Idempotency key: submitting again with the same TEXT returns the same run.")
+@click.option("--warm", is_flag=True, help="Reuse the processes of earlier warm runs of the same code.")
+@click.option("--in", "delay", metavar="TIME", help="Start after this delay, such as 10m, 12h or 2d.")
+@click.option("--at", "moment", metavar="MOMENT", help="Start at this time, such as 18:00 or 2026-12-24T18:00.")
 @output_option
 @mesh_options
 def submit(
@@ -69,16 +75,16 @@ def submit(
     output: str,
     **asked: tuple[str, ...],
 ) -> None:
-    """Send WORKFLOW to the mesh, and print the id of the run.
+    """Submit WORKFLOW to the mesh, and print the run's ID.
 
-    WORKFLOW is a name (see `meshflow workflows`), a Python file, or a YAML file with a flow of flows or a template. If
-    there is no script with this name, it means the newest registered version; NAME@2 is version 2.
+    WORKFLOW is a name (see `meshflow workflows`), a Python file, or a YAML file with a flow of flows or a template. A
+    name without a script refers to the newest registered version; NAME@2 selects version 2.
 
-    After the id is printed, the run finishes or reports why it could not, whichever node dies. With --follow or --wait,
-    the exit code tells how the run ended.
+    Once the ID is printed, the run finishes or reports why it could not, even if a node dies. With --follow or --wait,
+    the exit code shows how the run ended.
 
-    With --in or --at, the run waits in the mesh until this time. If no node is up then, it starts with the next node.
-    `meshflow cancel` cancels it.
+    With --in or --at, the run waits in the mesh until that time. If no node is up then, the run starts as soon as one
+    is. Use `meshflow cancel` to cancel it.
     """
     from meshflow.session.runs.part import Part
 

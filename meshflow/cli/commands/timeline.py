@@ -33,15 +33,17 @@ _NUMBERED = re.compile(r"(:\d+|\[\d+\])$")
     type=click.Choice(["text", "trace"]),
     default="text",
     show_default=True,
-    help="`trace`: a file for Perfetto (ui.perfetto.dev) and the browser's tracing pages.",
+    help="Output format. `trace` is for Perfetto (ui.perfetto.dev) and browsers' trace viewers.",
 )
-@click.option("-l", "--limit", type=click.IntRange(min=1), default=40, show_default=True, help="Attempts to show.")
+@click.option(
+    "-l", "--limit", type=click.IntRange(min=1), default=40, show_default=True, help="Number of attempts to show."
+)
 @click.option(
     "-O", "--output-file", type=click.File("w", lazy=True), default="-", metavar="FILE", help="Write to FILE."
 )
 @mesh_options
 def timeline(run: str, form: str, limit: int, output_file: IO[str]) -> None:
-    """Show when the tasks of RUN ran, and on which node. Of many tasks, the longest are shown."""
+    """Show when and where the tasks of RUN ran. If there are many tasks, only the longest are shown."""
     with open_reader() as client:
         view = named_run(client, run).view()
     spans, with_dags = spans_in(view, time.time()), len(view.dags) > 1

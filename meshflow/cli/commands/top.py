@@ -13,7 +13,7 @@ from meshflow.errors import UsageError
 @click.option("-d", "--delay", type=POSITIVE_TIME, default="1s", show_default=True, help="Time between updates.")
 @mesh_options
 def top(delay: float) -> None:
-    """Show the runs and nodes of the mesh on a full screen, as they change, and explain the selected run."""
+    """Show a live, full-screen view of runs and nodes, and explain the selected run."""
     if find_spec("textual") is None:
         from meshflow.system.extras import install_advice
 

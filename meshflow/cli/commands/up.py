@@ -28,8 +28,8 @@ _HERE = ("--bind", "--advertise", "--join", "--key-file", "--store", "--web", "-
 """The options that are for the node of this host. The others are for the nodes that join it."""
 _EVERYWHERE = ("--preset",)
 _HELP = {
-    "--name": "Name of the node or pool.  [default: that of the host]",
-    "--bind": "Address of the node here.  [default: all interfaces]",
+    "--name": "Name of the node or pool.  [default: the host name]",
+    "--bind": "Address for the local node to listen on.  [default: all interfaces]",
 }
 _STATES = {True: "started", False: "running"}
 _NOT_PASSED = ("--until-eof", "--toward", "--connect", "--config")
@@ -59,11 +59,15 @@ def _load_config(mesh: str | None, key_file: str | None = None) -> "Config":
 
 @click.command("up", cls=PoolCommand, context_settings=SETTINGS, params=node_options(_NOT_PASSED, _HELP))
 @click.argument("hosts", nargs=-1, metavar="[HOST]...")
-@click.option("--python", metavar="PATH", default="", help="Python on the hosts.  [default: the same path as here]")
-@click.option("--install", is_flag=True, help="Make an environment on each host, with the packages that are here.")
-@click.option("--restart", is_flag=True, help="Replace the running nodes in turn, as after an upgrade.")
+@click.option(
+    "--python", metavar="PATH", default="", help="Python executable on the hosts.  [default: the same path as here]"
+)
+@click.option(
+    "--install", is_flag=True, help="Build an environment on each host with the packages that are installed here."
+)
+@click.option("--restart", is_flag=True, help="Restart the nodes one at a time, for example after an upgrade.")
 @pool_options
-@click.option("--dry-run", is_flag=True, help="Print the commands or the job script, and start nothing.")
+@click.option("--dry-run", is_flag=True, help="Print the commands or the job script without running them.")
 @mesh_options
 @click.pass_context
 def up(
@@ -78,20 +82,22 @@ def up(
     key_file: str | None,
     **given: Any,
 ) -> None:
-    """Start a node on each HOST over ssh, and one here if there is none. They stay until `meshflow down`.
+    """Start a node on each HOST over ssh, and a local node if none is running. The nodes run until `meshflow down`.
 
-    HOST is what you would give to ssh; lab2,lab3, 'lab[2-3]' and a file such as hosts.txt name several. The options of
-    `node` apply to the nodes of the hosts; without a HOST, to the one here. --bind, --advertise, --join, --key-file,
-    --store, --web and --redis-port always apply to the one here, and the hosts use the port of --bind too.
+    HOST is an ssh destination. To name several, write lab2,lab3 or 'lab[2-3]', or give a file such as hosts.txt. The
+    options of `node` apply to the remote nodes, or to the local node if no HOST is given. --bind, --advertise, --join,
+    --key-file, --store, --web and --redis-port always apply to the local node, but remote nodes use the port of --bind
+    too.
 
-    Each host keeps its key, port, peers and options. So after a reboot, `meshflow up` without a HOST brings back what
-    is missing, on whichever host you type it.
+    Each host remembers its key, port, peers and options. After a reboot, run `meshflow up` without a HOST on any host
+    to restart the missing nodes.
 
-    With --restart, it replaces the nodes of the HOSTs, or else those here and on all hosts of `up`, one after the other
-    while runs go on. They keep their options, folders and variables, and get the code that is installed now.
+    --restart restarts the nodes one at a time while runs continue. Without a HOST, it restarts the local nodes and all
+    that `up` started. The nodes keep their options, folders and environment variables, and load the currently installed
+    code.
 
-    With --slurm or --batch, it makes a pool instead, which starts batch jobs with one node each while tasks wait. The
-    options of `node` then apply to these, and --name names the pool. Repeating the command changes the pool. With a
+    --slurm and --batch create a pool, which submits batch jobs with one node each while tasks are waiting. The options
+    of `node` then apply to these nodes, and --name names the pool. Repeat the command to change the pool. If you give a
     HOST, that login node submits the jobs.
 
     \b
@@ -193,17 +199,17 @@ def _restart(config: "Config", request: "Request", *, is_dry: bool) -> None:
 @command("down")
 @click.argument("names", nargs=-1, metavar="[HOST|POOL]...")
 @click.option("--now", "at_once", is_flag=True, help="Do not wait for running tasks; they run again later.")
-@click.option("--all", "is_all", is_flag=True, help="Stop the whole mesh, also on a host that was added to it.")
-@click.option("--forget", "forgets", is_flag=True, help="Also give up hosts that cannot be reached.")
-@click.option("--mesh", metavar="NAME", help="Name of the mesh.")
+@click.option("--all", "is_all", is_flag=True, help="Stop the whole mesh, even from a host that was added later.")
+@click.option("--forget", "forgets", is_flag=True, help="Also forget hosts that cannot be reached.")
+@click.option("--mesh", metavar="NAME", help="Mesh name.")
 @yes_option
 @mesh_options
 def down(names: tuple[str, ...], at_once: bool, is_all: bool, forgets: bool, mesh: str | None, yes: bool) -> None:
-    """Drain the nodes that `up` has started, and remove their keys, options, logs and environments. Stores stay.
+    """Stop the nodes that `up` started, and delete their keys, options, logs and environments. Stores are not deleted.
 
-    A POOL is removed, and its pending jobs are cancelled. Without a name: all pools and hosts, where the mesh was
-    begun; a host that was added to it only leaves. Running tasks finish first. After Ctrl-C the nodes go on draining;
-    repeat the command to remove the rest.
+    Naming a POOL removes it and cancels its pending jobs. Without a name, the host that started the mesh stops all
+    pools and hosts, while a host that was added later only leaves the mesh. Running tasks finish first. After Ctrl-C
+    the nodes keep draining; repeat the command to finish the cleanup.
     """
     from meshflow.cli.other_users import confirm_shutdown
     from meshflow.config.host_lists import hosts_of

@@ -28,15 +28,26 @@ _WILDCARD_HOSTS = ("0.0.0.0", "::")
 
 
 @command("web")
-@click.option("--port", type=click.IntRange(0, 65535), default=PORT, show_default=True, help="0: any free port.")
+@click.option(
+    "--port",
+    type=click.IntRange(0, 65535),
+    default=PORT,
+    show_default=True,
+    help="Port to listen on; 0 picks a free one.",
+)
 @click.option("--bind", metavar="ADDRESS", help="Address to listen on.  [default: the first --host, or 127.0.0.1]")
-@click.option("--host", "hosts", multiple=True, metavar="NAME", help="Name by which browsers reach it; repeatable.")
-@click.option("--url", metavar="URL", help="Its address behind a proxy, with the path.")
-@click.option("--token-file", type=click.Path(dir_okay=False), metavar="FILE", help="Keeps the token for restarts.")
-@click.option("--certificate", type=_FILE, metavar="FILE", help="For TLS, in PEM.")
-@click.option("--private-key", type=_FILE, metavar="FILE", help="Its key, in PEM.")
+@click.option("--host", "hosts", multiple=True, metavar="NAME", help="Host name that browsers use (repeatable).")
+@click.option("--url", metavar="URL", help="The dashboard's URL behind a proxy, including the path.")
+@click.option(
+    "--token-file",
+    type=click.Path(dir_okay=False),
+    metavar="FILE",
+    help="Save the token in this file, so that it survives restarts.",
+)
+@click.option("--certificate", type=_FILE, metavar="FILE", help="TLS certificate, in PEM format.")
+@click.option("--private-key", type=_FILE, metavar="FILE", help="The certificate's private key, in PEM format.")
 @click.option("--open", "opens", is_flag=True, help="Open the dashboard in a browser.")
-@click.option("--log-format", type=click.Choice(["text", "json"]), default="text", help="Format of the log.")
+@click.option("--log-format", type=click.Choice(["text", "json"]), default="text", help="Log format.")
 @click.option("--until-eof", is_flag=True, hidden=True, help="Stop when stdin ends.")
 @mesh_options
 def web(port: int, opens: bool, log_format: str, until_eof: bool, **given: Any) -> None:
