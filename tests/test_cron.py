@@ -117,8 +117,8 @@ def test_steps_beyond_their_field_are_refused() -> None:
 @pytest.mark.parametrize(
     ("cron", "timezone", "text"),
     [
-        ("61 * * * *", "UTC", r"'61 \* \* \* \*' is no cron expression \(bad minute\); expected minute, hour"),
-        ("daily", "UTC", "'daily' is no cron expression"),
+        ("61 * * * *", "UTC", r"'61 \* \* \* \*' is not a cron expression \(bad minute\); expected minute, hour"),
+        ("daily", "UTC", "'daily' is not a cron expression"),
         ("0 6 * * *", "Europe/Bärlin", "there is no time zone 'Europe/Bärlin'; expected a name such as Europe/Berlin"),
         ("0 6 * * *", "europe/berlin", "there is no time zone 'europe/berlin'; did you mean 'Europe/Berlin'?"),
         ("0 6 * * *", "new york", "did you mean 'America/New_York'?"),

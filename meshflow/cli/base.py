@@ -41,7 +41,7 @@ class Command(click.Command):
         if dash := next((each for each in given if each.startswith(_DASHES) and len(each) > 1), None):
             name = dash.lstrip("".join(_DASHES))
             suggestion = f"-{name}" if len(name) == 1 else f"--{name}"
-            raise click.UsageError(f"{dash!r} begins with the dash of a printed text; type {suggestion}", ctx)
+            raise click.UsageError(f"{dash!r} begins with a typographic dash; type {suggestion}", ctx)
         try:
             return super().parse_args(ctx, args)
         except click.NoSuchOption as problem:
@@ -214,7 +214,7 @@ def open_reader(config: "Config | None" = None) -> "Client":
 
     client = Client(config or load_config(), offline=True)
     if client.mesh.is_offline and _expects_nodes(client):
-        hint("note: no node is up, so open runs stand still; this is what the store of this host has")
+        hint("note: no node is up, so unfinished runs cannot continue; showing this host's store")
     return client
 
 

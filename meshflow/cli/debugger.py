@@ -69,7 +69,7 @@ def run_in_terminal(recorded: RecordedTask, caller: Caller, *, profile: bool) ->
         shown.maxlevel = 2
         tell(f"task {recorded.name!r} has completed here: {hide_passwords(shown.repr(value))}")
         if recorded.failed_on and not recorded.has_changed:
-            tell(f"note: it has failed in the run with the same code, so look at what differs on {recorded.failed_on}")
+            tell(f"note: the same code failed in the run, so check what is different on {recorded.failed_on}")
     return ExitCode.OK
 
 
@@ -130,7 +130,7 @@ def _examine(error: BaseException, replay: Replay, tell: Tell, *, opens_debugger
         if replay.staging is not None:
             with suppress(OSError):
                 os.chdir(replay.staging.top)
-        tell("the debugger is at the error:  p NAME prints a value, u and d go up and down, h helps, q ends")
+        tell("the debugger is at the error:  p NAME prints a value, u and d go up and down, h shows help, q quits")
         _open_debugger(_first_of_group(error.with_traceback(trace)))
     return ExitCode.RUN_FAILED
 

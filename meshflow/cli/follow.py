@@ -109,7 +109,7 @@ def show_accepted(
     if output == "text":
         click.echo(run.id)
     if not (follow or wait) and client._own_folders.is_needed_by(run.id):
-        hint("note: the run needs files of this computer, so this command waits for its end")
+        hint("note: the run needs files from this computer, so this command waits until it ends")
         wait = True
     if follow or wait:
         try:

@@ -110,8 +110,8 @@ def follow_here(
         if gives_hints:
             hint(go_on)
         raise WaitTimeout(
-            f"{run.name} did not end within {timeout_s:g} s and was ended, since this mesh lives as long as the "
-            "command; where nodes run by themselves it would go on: meshflow node, meshflow submit"
+            f"{run.name} did not end within {timeout_s:g} s and was cancelled, because its mesh ends with the "
+            "command; for a run that outlives the command, use meshflow node and meshflow submit"
         ) from None
 
 

@@ -65,7 +65,9 @@ def retry_here(
     from meshflow.session.runs.part import Part
 
     if not os.path.isdir(node.folder):
-        raise NotRetryable(f"the run was started in {node.folder}, which is not here; start it anew: meshflow run")
+        raise NotRetryable(
+            f"the run was started in {node.folder}, which does not exist here; start a new run: meshflow run"
+        )
     first = NodePlan(NODE_NAME, tuple(node.queues), node.slots, resources=node.resources)
     path = Path(node.output_file) if node.output_file else None
     with PrivateMesh(cwd=node.folder) as mesh:

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 _CHECK_S = 1.0
 
-_FIX = "lower what it needs, or say what this machine has with --memory, --gpus or --offers"
+_FIX = "request less, or declare this machine's resources with --memory, --gpus or --offers"
 _NAMED_FIX = "; create a limit with meshflow limits set; for an instrument of another host, submit to a node"
 
 

@@ -49,7 +49,7 @@ def run_to_change(client: "Client", reference: str) -> RunRecord:
     """
     run = _find_anywhere(client, reference)
     if run.session is not client:
-        raise UsageError(f"run {run.id} is {FORMER}, so it can only be read; start its workflow anew")
+        raise UsageError(f"run {run.id} is {FORMER}, so it is read-only; run its workflow again")
     _check_temporary_run(client, reference, run.record, acts=True)
     _note_other_project(run.record, enclosing_folders()[:1])
     return run.record
@@ -136,8 +136,8 @@ def _check_temporary_run(client: "Client", reference: str, found: RunRecord, *, 
     )
     if acts and {*found.folders}.isdisjoint(enclosing_folders()):
         raise UsageError(
-            f"{text}, which is of another project; if you mean that run, give its id; otherwise repeat `meshflow run` "
-            f"with --debug, or with --connect {mesh.connect} to keep the run"
+            f"{text}, which belongs to another project; if you mean that run, give its id; otherwise repeat "
+            f"`meshflow run` with --debug, or with --connect {mesh.connect} to keep the run"
         )
     hint(f"note: {text}")
 

@@ -59,10 +59,10 @@ def after_identical_runs(
                 lock_folder(state_folder(mesh, os.environ)).mkdir(parents=True, exist_ok=True)
             file = opened.enter_context(open(lock_folder(state_path(mesh, os.environ)) / _LOCK_FILE, "a+b"))
             if not _try_lock(file, work):
-                hint("note: another `meshflow run` does the same work in this folder; waiting to use its results")
+                hint("note: another `meshflow run` is doing the same work in this folder; waiting to use its results")
                 _await_lock(file, work, timeout_s)
             if not _try_lock(file, _offset(script)) and not is_remote:
-                hint(f"note: another `meshflow run` of this workflow works in this folder; {_CONSEQUENCE}")
+                hint(f"note: another `meshflow run` of this workflow is running in this folder; {_CONSEQUENCE}")
             fcntl.lockf(file, fcntl.LOCK_SH, 1, _offset(script))
         yield
 

@@ -108,7 +108,7 @@ def _print(plan: "RunPlan", *, adopts: bool, is_dry: bool) -> None:
     if rows:
         table(["STEP", *map(_HEADERS.__getitem__, columns)], rows)
     if len(steps) > len(shown):
-        click.echo(f"and {len(steps) - len(shown)} more steps; -o json has all")
+        click.echo(f"and {len(steps) - len(shown)} more steps; -o json lists all")
     if reasons := [one_line(line) for step in shown for line in _reasons(step)] + [
         f"note: {each}" for each in plan.notes
     ]:

@@ -67,7 +67,9 @@ class PoolCommand(Command):
         except click.NoSuchOption as problem:
             if not is_pool:
                 raise
-            raise click.UsageError(f"{problem.format_message()} Those of sbatch go after --: {_EXAMPLE}", ctx) from None
+            raise click.UsageError(
+                f"{problem.format_message()} Options for sbatch go after --: {_EXAMPLE}", ctx
+            ) from None
 
 
 def _keep(ctx: click.Context, option: click.Parameter, value: Any) -> None:
@@ -103,7 +105,7 @@ def pool_request(ctx: click.Context) -> PoolRequest | None:
     if given["slurm"] and given["batch"]:
         raise click.UsageError("a pool has one batch system: give --slurm or --batch, not both")
     if given["time"] is None:
-        raise click.UsageError(f"a pool needs the time of its jobs, as in: {_EXAMPLE}")
+        raise click.UsageError(f"a pool needs a time limit for its jobs, as in: {_EXAMPLE}")
     if not _MIN_TIME_S <= given["time"] <= _MAX_TIME_S:
         raise click.UsageError(f"--time must be from {_MIN_TIME_S}s to a year, as in: {_EXAMPLE}")
     count = given["slurm"] or given["batch"]

@@ -327,7 +327,7 @@ class Progress:
         if event.reason:
             reason = event_outcome(event).summary
             text += f": {reason}" if event.word != "noted" else f" {reason}"
-        return text + ("; will be tried again" if event.retry else "")
+        return text + ("; will be retried" if event.retry else "")
 
     def _print(self, text: str, now: float) -> None:
         self._add(text, now)

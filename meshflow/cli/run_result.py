@@ -72,7 +72,7 @@ def _report_result(run: "RunHandle", view: "RunView", path: Path | None, output:
     value = next(iter(results.values())) if is_single else nonempty
     if path is not None and is_complete:
         if not results:
-            raise UsageError(f"{path} was not written, because the workflow has returned nothing")
+            raise UsageError(f"{path} was not written, because the workflow returned nothing")
         try:
             write_result(output_for(run, "", path) or value, path)
         except UsageError:
@@ -135,7 +135,7 @@ def _save_to_file(run: "RunHandle", value: Any) -> None:
         own = own or image_format(image_bytes(value))
     name = re.sub(r"[^\w.-]", "_", run.name)[:50]
     folder = Path() if os.access(".", os.W_OK) else Path(tempfile.gettempdir())
-    hint("the whole result is kept in a file; -O FILE chooses its name and format")
+    hint("the full result was saved to a file; -O FILE chooses its name and format")
     if own:
         with suppress(MeshflowError):
             write_result(value, folder / f"{name}-{run.id}.{own}")

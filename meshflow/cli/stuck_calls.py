@@ -16,7 +16,7 @@ _CHECK_S = 1.0
 _FIXES = {
     "no_node_for_queue": "`meshflow run` serves only the queues that it finds before the start, so name the queue in "
     "the definition of the task, as in @task(queue=...)",
-    "no_node_with_resource": "lower what it needs, or say what this machine has with --memory, --gpus or --offers",
+    "no_node_with_resource": "request less, or declare this machine's resources with --memory, --gpus or --offers",
 }
 
 

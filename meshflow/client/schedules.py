@@ -424,7 +424,7 @@ class Schedules:
             raise NotFound(f"there is no schedule {reference!r}{whose}", "list them: meshflow schedule list")
         if len(found) > 1:
             listed = ", ".join(f"{entry.id} ({entry.name})" for entry in found)
-            raise Ambiguous(f"{len(found)} schedules fit {reference!r}: {listed}; give more of the id")
+            raise Ambiguous(f"{len(found)} schedules fit {reference!r}: {listed}; use a longer prefix")
         return found[0]
 
 

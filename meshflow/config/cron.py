@@ -66,8 +66,8 @@ def _times(schedule: Schedule, start: int, *, is_backwards: bool) -> Iterator[in
         readings = CronSim(schedule.cron, _first_reading(start, zone, is_backwards=is_backwards), is_backwards)
     except CronSimError as problem:
         raise UsageError(
-            f"{schedule.cron!r} is no cron expression ({str(problem).lower()}); expected minute, hour, day of month, "
-            "month and day of week, such as '0 6 * * mon-fri'"
+            f"{schedule.cron!r} is not a cron expression ({str(problem).lower()}); expected minute, hour, "
+            "day of month, month and day of week, such as '0 6 * * mon-fri'"
         ) from problem
     words = schedule.cron.split()
     # With seconds, all expressions follow the readings of the clocks.

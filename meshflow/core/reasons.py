@@ -482,7 +482,7 @@ def of_raises(tasks: Sequence[Task]) -> list[Reason]:
     found = []
     for task in largest.values():
         option = memory_option(read_needs(task.needs).memory_bytes)
-        text = f"ran out of memory and was tried again with more; to spare such attempts, give it {option}"
+        text = f"ran out of memory and was tried again with more; to avoid such attempts, give it {option}"
         found.append(Reason("more_memory", subject_of(task), text))
     return found
 

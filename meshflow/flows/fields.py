@@ -27,7 +27,7 @@ def text(given: Mapping[Any, Any], key: str, place: str) -> str:
         raise FlowInvalid(f"{place}.{key} is missing")
     value = given[key]
     if not isinstance(value, str) or not value:
-        raise FlowInvalid(f"{place}.{key} is {value!r:.80}, but must be a text that is not empty")
+        raise FlowInvalid(f"{place}.{key} is {value!r:.80}, but must be a non-empty string")
     return value
 
 

@@ -56,7 +56,7 @@ class Dag:
         """
         for option, value in (("name", name), ("queue", queue)):
             if not isinstance(value, str) or not value:
-                raise UsageError(f"dag {name!r}: {option} is {value!r:.80}, but must be a text that is not empty")
+                raise UsageError(f"dag {name!r}: {option} is {value!r:.80}, but must be a non-empty string")
         self._name = name
         self._autostart = autostart
         self._queue = queue

@@ -225,7 +225,7 @@ class BaseTask:
             UsageError: an option is out of its range.
         """
         if not isinstance(name, str) or not name:  # Only what is given is read: there may be 100,000 tasks.
-            raise UsageError(f"task {name!r}: name is {name!r:.80}, but must be a text that is not empty")
+            raise UsageError(f"task {name!r}: name is {name!r:.80}, but must be a non-empty string")
         if queue != "task" or callback_init is not None or callback_finally is not None or retry_on is not None:
             self._set_callbacks(name, queue, callback_init, callback_finally, retry_on)
         needs = named_options(For.TASKS, {"timeout": timeout, **resources}) if resources else {}

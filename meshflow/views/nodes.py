@@ -178,7 +178,7 @@ def _host_problems(reports: Sequence[NodeReport], hindered: Sequence[Problem]) -
     disks = {(each.member.host, disk.mount): disk for each in statuses for disk in each.disks if disk.is_low}
     for (host, mount), disk in sorted(disks.items()):
         free = f"{size_text(disk.free_bytes)} of {size_text(disk.total_bytes)} free"
-        fix = "make room; if the store is on this disk, remove old runs: meshflow gc --keep 10"
+        fix = "free some space; if the store is on this disk, remove old runs: meshflow gc --keep 10"
         problems.append(Problem("disk_low", f"the disk {mount} on {host} is nearly full: {free}", fix, (), host, mount))
     return problems
 
@@ -217,7 +217,7 @@ def node_problems(reports: Sequence[NodeReport]) -> list[Problem]:
     middle_at = clocks[(len(clocks) - 1) // 2][0]
     odd, way, usual = (slow, "behind", fast) if middle_at - slow_at > fast_at - middle_at else (fast, "ahead of", slow)
     text = f"the clock of node {odd} is {fast_at - slow_at:.0f} s {way} node {usual}; times and schedules are wrong"
-    return [*outdated, Problem("clocks_differ", text, "set the clocks, for example by NTP")]
+    return [*outdated, Problem("clocks_differ", text, "synchronize the clocks, for example with NTP")]
 
 
 def waiting_by_queue(reports: Sequence[NodeReport], open_jobs: Sequence[RunRecord]) -> dict[str, int]:

@@ -53,7 +53,7 @@ def find_run(reference: str, records: Sequence[RunRecord]) -> RunRecord:
         return by_id[0]
     if by_id:
         listed = ", ".join(f"{record.run} ({record.name})" for record in by_id[:_MAX_LISTED])
-        raise Ambiguous(f"{len(by_id)} runs start with {reference!r}: {listed}; give more of the id")
+        raise Ambiguous(f"{len(by_id)} runs start with {reference!r}: {listed}; use a longer prefix")
     known = [*(record.run for record in records), *dict.fromkeys(record.name for record in records)]
     close = difflib.get_close_matches(reference, known, 1)
     hint = f"did you mean {close[0]!r}?" if close else "list them: meshflow status"

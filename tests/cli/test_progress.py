@@ -104,7 +104,7 @@ def test_failure_line_shows_reason_and_pending_retry(watching: Watching) -> None
     failure = TaskEnded(0, 2, State.FAILED, reason="boom", started_at=1.0, ended_at=2.0, node="bob", retry=True)
     watching.happen(batch(DAG, 1, failure), 0.5)
     line = watching.err.getvalue()
-    assert "main_dag:1/put (attempt 2) failed on bob in 1.000 s: boom; will be tried again\n" in line
+    assert "main_dag:1/put (attempt 2) failed on bob in 1.000 s: boom; will be retried\n" in line
     assert "[" not in line
 
 

@@ -94,10 +94,10 @@ def test_schedule_is_not_listed_as_run(run: Run, mesh: FakeMesh) -> None:
         (
             ["add", "0", "6", "*", "*", "*", "simple"],
             2,
-            "'0' is no cron expression; its five fields go together in quotes",
+            "'0' is not a cron expression; its five fields go together in quotes",
         ),
-        (["add", "@daily", "simple"], 2, "'@daily' is no cron expression"),
-        (["add", "0 6 * *", "simple"], 2, "'0 6 * *' is no cron expression (wrong number of fields)"),
+        (["add", "@daily", "simple"], 2, "'@daily' is not a cron expression"),
+        (["add", "0 6 * *", "simple"], 2, "'0 6 * *' is not a cron expression (wrong number of fields)"),
         (["add", "0 6 * * *", "simple", "-z", "Berlin"], 2, "there is no time zone 'Berlin'"),
         (["add", "0 0 */8 2 MON#5", "simple", "-z", "UTC"], 2, "names no time within the next fifty years"),
         (["add", "0 6 * * *", "simpel"], 4, "did you mean 'simple'"),

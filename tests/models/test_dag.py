@@ -177,7 +177,7 @@ def test_invalid_schema_error_names_offending_item(schema: Any, message: str) ->
 
 @pytest.mark.parametrize(("name", "queue"), [("", "dag"), (None, "dag"), ("x", ""), ("x", None)])
 def test_name_and_queue_must_be_non_empty_strings(name: Any, queue: Any) -> None:
-    with pytest.raises(UsageError, match="must be a text that is not empty"):
+    with pytest.raises(UsageError, match="must be a non-empty string"):
         Dag(name, queue=queue)
 
 

@@ -336,7 +336,7 @@ def test_an_option_of_the_wrong_kind_is_refused_by_name(option: str, value: Any)
 
 @pytest.mark.parametrize("name", ["", None, 5])
 def test_a_task_needs_a_name(name: Any) -> None:
-    with pytest.raises(UsageError, match=r"name is .* but must be a text"):
+    with pytest.raises(UsageError, match=r"name is .* but must be a non-empty string"):
         BaseTask(name)
 
 

@@ -72,7 +72,7 @@ def test_arrays_and_pickles_round_trip_exactly(tmp_path: Path) -> None:
         ({"plot": object()}, "a.json", ".pkl holds any value"),
         ([1], "a.png", "no picture"),
         (PNG, "a.svg", "picture for .png"),
-        ([1], "a.doc", "has to end with"),
+        ([1], "a.doc", "must end with"),
         ([{"x": 1}], "a.parquet", "needs the package pyarrow"),
     ],
     ids=lambda _: "",

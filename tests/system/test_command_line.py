@@ -221,7 +221,7 @@ def test_run_timeout_ends_run_and_exits_6(mesh: RealMesh) -> None:
     """6, and no word of a run that goes on: its mesh is gone."""
     result = mesh.cli("run", "endless", "--timeout", "0.5")
     assert result.returncode == 6
-    assert "was ended, since this mesh lives as long as the command" in result.stderr.splitlines()[-1]
+    assert "was cancelled, because its mesh ends with the command" in result.stderr.splitlines()[-1]
 
 
 def processes_with(setting: str) -> list[int]:

@@ -453,7 +453,7 @@ def test_a_run_waits_for_an_identical_one(project):
     with project.start("run pipeline.py") as first:
         eventually(is_ready, "the first run is under way")
         with project.start("run pipeline.py") as second:
-            assert "does the same work" in second.stdout.readline()
+            assert "is doing the same work" in second.stdout.readline()
             gate.touch()
             finish(first)
             assert "nothing to do" in finish(second)

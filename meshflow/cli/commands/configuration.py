@@ -63,7 +63,7 @@ def default(dest: Path | None, yes: bool) -> None:
     path.write_text(DEFAULT_TEXT, encoding="utf-8")
     click.echo(f"Configuration written to {path}")
     if used is not None:
-        hint(f"note: {used} is not read any more, because {path} has priority; copy the settings that you need")
+        hint(f"note: {used} is no longer read, because {path} has priority; copy the settings that you need")
 
 
 @config.command("examples", cls=Command)

@@ -60,7 +60,9 @@ def doctor(
                 echo(one_line(f"node {member.name} is reached via {report.names.get(member.via[0].node, 'a gateway')}"))
             if member.link:
                 echo(
-                    one_line(f"node {member.name} has a slow link ({member.link}), and gets only work that is worth it")
+                    one_line(
+                        f"node {member.name} has a slow link ({member.link}), and gets work only when that saves time"
+                    )
                 )
         for name, reason in report.unchecked:
             echo(one_line(f"? not checked: {name}: {reason}"))

@@ -27,7 +27,7 @@ def events(run: str | None, follow: bool, job_type: str | None, output: str) -> 
     """
     with open_client() as client:
         if run is None:
-            hint("events of all runs from now on; Ctrl-C ends this")
+            hint("showing new events of all runs; press Ctrl-C to stop")
             stream = client.events()
         else:
             stream = named_run(client, run).events(follow=follow)

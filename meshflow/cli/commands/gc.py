@@ -118,7 +118,7 @@ def gc(
         raise click.UsageError(f"say which {'results' if results else 'runs'}: --older-than AGE, --keep N, or both")
     if results:
         if states or output_only or cache:
-            raise click.UsageError("--state, --output-only and --cache are not about saved results; leave them out")
+            raise click.UsageError("--state, --output-only and --cache do not apply to saved results; leave them out")
         _remove_results(workflow, older_than, keep, output, is_dry=dry_run)
         return
     now = time.time()

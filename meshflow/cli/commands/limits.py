@@ -44,7 +44,7 @@ def list_(output: str) -> None:
     elif found:
         _show(found)
     else:
-        hint("there is no limit; make one: meshflow limits set archive 4 --rate 30/m")
+        hint("there are no limits; create one: meshflow limits set archive 4 --rate 30/m")
 
 
 @limits.command("remove", cls=Command)

@@ -154,4 +154,4 @@ def _print_banner(member: "Member") -> None:
         hint(f"address  {member.address}      store {member.store or 'that of the mesh'}")
         if member.further_hosts:
             hint(f"also at  {', '.join(member.further_hosts)}")
-        hint("ready    waiting for work; Ctrl-C drains, twice stops at once")
+        hint("ready    waiting for work; Ctrl-C drains, a second Ctrl-C stops immediately")

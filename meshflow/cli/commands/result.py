@@ -103,7 +103,7 @@ def _write(value: Any, path: Path, output: str) -> None:
 
 def _print(value: Any) -> None:
     if not print_result(value):
-        hint("this is not all of it; to get it whole, add -O FILE (.csv, .npy, .pkl, ...), or `| less`")
+        hint("the result is truncated; for all of it, add -O FILE (.csv, .npy, .pkl, ...), or `| less`")
 
 
 def _show_what_is_there(
@@ -126,7 +126,7 @@ def _show_what_is_there(
         failure.hint = "--rows gives each row with its state; --key then chooses from each value"
     else:
         _show_rows(rows, (), path, output)
-        failure.hint = "these are the rows as they are; with --rows, this is no error"
+        failure.hint = "the rows are incomplete; pass --rows to get them without an error"
 
 
 def _show_rows(rows: list["Row"], keys: Sequence[str], path: Path | None, output: str) -> None:

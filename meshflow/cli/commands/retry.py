@@ -82,7 +82,7 @@ def retry(
             opened.close()
             click.get_current_context().exit(retry_here(config, node.changed(given), plan, output, timeout))
         for name in given:
-            raise click.UsageError(f"--{name.replace('_', '-')} is only for the retry of a run of `meshflow run`")
+            raise click.UsageError(f"--{name.replace('_', '-')} applies only to runs that `meshflow run` started")
         if client.mesh.is_offline:  # A submitted run needs a node.
             client = opened.enter_context(open_client(config))
         if planned := plan(client):

@@ -183,7 +183,7 @@ def _has_local_node(config: "Config") -> bool:
 def _check_options(output_file: Path | None, unusable: Mapping[str, object]) -> None:
     """Refuse mistakes before any work is done. `unusable` has the options that `--connect` would ignore."""
     if output_file is not None and not os.access(output_file.parent, os.W_OK | os.X_OK):
-        raise click.UsageError(f"{output_file} cannot be written: its folder is missing or protected")
+        raise click.UsageError(f"{output_file} cannot be written: its folder is missing or not writable")
     for name, value in unusable.items():
         if value not in (None, (), []):
             raise click.UsageError(f"--{name} is for a run on this machine; leave it out, or leave out --connect")

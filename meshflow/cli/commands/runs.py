@@ -119,7 +119,7 @@ def runs(
         hint(f"these are the newest {limit}; for all: --limit 0")
     if search.undecided:
         count, newest = len(search.undecided), search.undecided[0]
-        hint(f"note: in {count} more runs, such as {newest}, the value is large and was not kept; they may fit")
+        hint(f"note: in {count} more runs, such as {newest}, the value was too large to save; they may match")
 
 
 def _show(client: "Client", listed: "list[Match]", output: str, *, has_files: bool) -> list[Document]:

@@ -42,7 +42,7 @@ _TIME_FORMAT = "%Y-%m-%d %H:%M:%S %Z"
 def _check_quoted(ctx: click.Context, parameter: click.Parameter, value: str) -> str:
     if len(value.split()) < 2:
         how = "its five fields go together in quotes, such as '0 6 * * mon-fri'"
-        raise click.BadParameter(f"{value!r} is no cron expression; {how}", ctx, parameter)
+        raise click.BadParameter(f"{value!r} is not a cron expression; {how}", ctx, parameter)
     return value
 
 
@@ -191,8 +191,8 @@ def watch(
     click.echo(plan.id)
     if plan.existing_count:
         hint(
-            f"files that are there already: {plan.existing_count}; "
-            + ("they get runs" if existing else "only --existing gives them runs")
+            f"files that already exist: {plan.existing_count}; "
+            + ("they get runs" if existing else "to process them, use --existing")
         )
     is_batched = plan.schedule.watch is not None and plan.schedule.watch.is_batched
     if is_batched and (names := row_names(watched)):
@@ -232,7 +232,7 @@ def list_(output: str) -> None:
                 show_reason(plan.reason, time.time())
             note_outdated(plan.id, plan.workflow, plan.outdated_files)
     else:
-        hint('there is no schedule; make one: meshflow schedule add "0 6 * * *" WORKFLOW')
+        hint('there are no schedules; create one: meshflow schedule add "0 6 * * *" WORKFLOW')
 
 
 @schedule.command("update", cls=Command)

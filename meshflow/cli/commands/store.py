@@ -47,10 +47,10 @@ def restore(file: Path, url: str) -> None:
     refused before anything changes. If the command is interrupted, run it again.
     """
     imported = _admin(url).restore(file.expanduser())
-    present = f"; {imported.present_count} more were there already" if imported.present_count else ""
+    present = f"; {imported.present_count} more already existed" if imported.present_count else ""
     echo(f"restored {_runs(imported.added_count)}{present}")
     if imported.schedule_count:
-        hint(f"schedules that are back: {imported.schedule_count}; meshflow schedule list shows them")
+        hint(f"restored schedules: {imported.schedule_count}; meshflow schedule list shows them")
     if imported.has_left_keys:
         hint("the Redis keys were not restored: this mesh has used keys already; to get them, restore into a new one")
     for name in imported.left_out:
@@ -112,7 +112,7 @@ def reclaim_keys() -> None:
     from meshflow.network.folder import state_folder
 
     VoteFile(state_folder(load_config().settings.mesh.name, os.environ)).reclaim()
-    echo("the keys go on with this host")
+    echo("this host now serves the keys")
 
 
 def _admin(url: str = "") -> "StoreAdmin":

@@ -17,7 +17,7 @@ def top(delay: float) -> None:
     if find_spec("textual") is None:
         from meshflow.system.extras import install_advice
 
-        raise UsageError(f"the screen needs the extra 'top'; {install_advice('top')}")
+        raise UsageError(f"this command needs the extra 'top'; {install_advice('top')}")
     from meshflow.cli.top_screen import MeshStatus, TopScreen
     from meshflow.web import queries
 

@@ -51,7 +51,7 @@ def _load_config(mesh: str | None, key_file: str | None = None) -> "Config":
     config = load_config()
     own = config.settings.mesh
     if own.connect:
-        raise UsageError(f"this command works on the host where it is typed, not through {own.connect}; type it there")
+        raise UsageError(f"this command must run on the host itself, not through {own.connect}; type it there")
     own = replace(own, name=mesh or own.name, key_file=abspath(key_file) if key_file else own.key_file)
     config.settings = replace(config.settings, mesh=own)
     return config
@@ -231,7 +231,7 @@ def down(names: tuple[str, ...], at_once: bool, is_all: bool, forgets: bool, mes
     else:
         results |= teardown.leave() if is_leaving else teardown.stop_all()
     if not results or NOT_STARTED in results.values():
-        hint("down stops only what up has started; other nodes leave by: meshflow stop NODE")
+        hint("down stops only the nodes that up started; for other nodes, use: meshflow stop NODE")
     _report(results.items())
 
 

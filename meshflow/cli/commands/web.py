@@ -84,7 +84,9 @@ def web(port: int, opens: bool, log_format: str, until_eof: bool, **given: Any) 
     with open_reader(config) as client, _listen(site.bind, port) as listener:
         port = listener.getsockname()[1]
         site = replace(site, url=site.url.replace("{port}", str(port)))
-        address = _announce(site, port, token, config.settings.mesh.name, "" if until_eof else "      (Ctrl-C ends it)")
+        address = _announce(
+            site, port, token, config.settings.mesh.name, "" if until_eof else "      (press Ctrl-C to stop)"
+        )
         if until_eof:
             from meshflow.services.private_node import exit_with_stdin
 
@@ -157,7 +159,7 @@ def _announce(site: "WebSettings", port: int, token: str, mesh: str, how_to_end:
     if is_logged:
         hint(f"open it once with ?{TOKEN_NAME}= and the token in {site.token_file}")
     if site.url:
-        hint(f"the proxy finds it at {'https' if site.certificate else 'http'}://{bracketed(site.bind)}:{port}/")
+        hint(f"point the proxy to {'https' if site.certificate else 'http'}://{bracketed(site.bind)}:{port}/")
     if address.startswith("http:") and not is_local(urlsplit(address).hostname or ""):
         hint("warning: without https, others on the network can read the token, and then run code in the mesh")
     return whole

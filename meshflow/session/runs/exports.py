@@ -81,11 +81,11 @@ def export(value: Any, form: str, file: BinaryIO) -> None:
     elif isinstance(value, bytes | str) and form not in ("json", "pkl", *_IMAGE_FORMATS) and _is_verbatim(value, form):
         file.write(value if isinstance(value, bytes) else value.encode(errors="surrogateescape"))
     elif form not in _WRITERS:
-        raise UsageError(f"the name of the file has to end with one of .{', .'.join(_WRITERS)}")
+        raise UsageError(f"the file name must end with one of .{', .'.join(_WRITERS)}")
     else:
         try:
             if isinstance(value, FileRef) and form != "pkl":
-                raise ValueError(f"it is the file {value.key}; choose a name with the same ending")
+                raise ValueError(f"it is the file {value.key}; choose a name with the same extension")
             _WRITERS[form](value, file)
         except ImportError as problem:
             from meshflow.system.extras import install_command
@@ -400,7 +400,7 @@ def _write_text(value: Any, file: BinaryIO) -> None:
 
     text = as_text(value)
     if not text.is_whole:
-        raise MeshflowError("it has parts that are no text")
+        raise MeshflowError("some of its parts are not text")
     file.write(f"{text.text}\n".encode(errors="surrogateescape"))
 
 

@@ -68,7 +68,7 @@ def unreadable(subject: str, problem: Exception) -> MeshflowError:
         if is_submodule:  # Python names the first part that is missing, so the package itself is there.
             text += f"; it was made with another version of {package!r}: use that version here, or return plain values"
         else:
-            text += f"; install {package!r} here, as on the node that has made it"
+            text += f"; install {package!r} here, as on the node that created it"
     return MeshflowError(text)
 
 

@@ -137,7 +137,7 @@ def _by_id(run: "RunHandle", findings: Findings, sent: SentValue) -> Delivery:
     if not found.open_count:
         raise _closed(found)
     if run.record.stop is Stop.CANCEL:
-        raise WaitClosed(f"run {run.id} is cancelled, so its waits take no value")
+        raise WaitClosed(f"run {run.id} is cancelled, so it accepts no values")
     [dag] = findings.waits
     members = () if run.session.mesh.is_offline else run.session.mesh.living()
     old_nodes = {each.id: each.name for each in members if each.build < FIRST_BUILD_WITH_IDS}
@@ -203,7 +203,7 @@ def _by_name(findings: Findings, sent: SentValue) -> Delivery:
 
 def _for_later(run: "RunHandle", view: RunView, sent: SentValue, force: bool) -> Delivery:
     if view.state.is_final:
-        raise UsageError(f"run {run.id} has ended ({view.state.value}), so it takes no value")
+        raise UsageError(f"run {run.id} has ended ({view.state.value}), so it accepts no values")
     name = sent.name
     known = _waits_of(run, view)
     names = sorted({spec.wait_name for spec, _ in known})

@@ -152,7 +152,7 @@ class Session:
         self.close()
 
     def __reduce__(self) -> NoReturn:
-        raise TypeError("a client cannot be sent to another process; make one there: meshflow.Client()")
+        raise TypeError("a client cannot be sent to another process; create one there: meshflow.Client()")
 
     def close(self) -> None:
         """Leave the mesh. Runs continue."""
@@ -424,7 +424,7 @@ class Session:
 
 def _check_id(id: object) -> None:
     if id is not None and not (isinstance(id, str) and id.strip()):
-        raise UsageError(f"the id of a submission is {id!r}, but must be a text that is not empty, such as 'scan-42'")
+        raise UsageError(f"the id of a submission is {id!r}, but must be a non-empty string, such as 'scan-42'")
 
 
 def _is_delayed(record: RunRecord) -> bool:
