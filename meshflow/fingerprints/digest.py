@@ -15,13 +15,15 @@ Invariants:
 2. The order of a set, memory addresses, and the identity of objects make no difference.
 3. Nothing but lazy imports is imported or executed for this. An object that cannot be examined is represented by its
    type, and by the file of the module that contains it.
+4. With the `ModuleState` of a submission, what a task process has since stored in an imported module makes no
+   difference. A called task imports the module itself, and never gets that state.
 """
 
 import dis
 import functools
 import os
 import sys
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from importlib.machinery import EXTENSION_SUFFIXES
 from itertools import chain
@@ -29,13 +31,13 @@ from operator import attrgetter
 from pathlib import Path
 from pickle import PickleBuffer
 from types import CodeType, FunctionType, GetSetDescriptorType, MemberDescriptorType, ModuleType
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeGuard, TypeVar
 
 from meshflow.hashes import blake2b
 from meshflow.interpreter import annotations, byte_code, lazy_imports
 from meshflow.interpreter.loaded_modules import file_of, module_paths
 from meshflow.moved import stored_as
-from meshflow.pickling import arrays, module_variables, random_streams, reducers, run_data
+from meshflow.pickling import arrays, module_variables, random_streams, reducers, run_data, user_modules
 from meshflow.pickling.pickler import PROTOCOL, CodePickler
 from meshflow.sources import shared_libraries
 
@@ -96,11 +98,13 @@ _SETS = (b"\x8f", b"\x91")
 class _Part:
     """Something that has its own description, although it is no function, class or module."""
 
-    __slots__ = ("file", "key", "name", "value")
+    __slots__ = ("file", "key", "module", "name", "value")
 
-    def __init__(self, key: object, name: str = "", file: str = "", value: object = None) -> None:
-        """`key` is equal for equal parts. Without a `name`, this is the content of a compiled `file`."""
+    def __init__(self, key: object, name: str = "", file: str = "", value: object = None, module: str = "") -> None:
+        """`key` is equal for equal parts. Without a `name`, this is the content of a compiled `file`. A global variable
+        has the name of its `module`."""
         self.key, self.name, self.file, self.value = key, name, file, value
+        self.module = module
 
 
 _TEXTS, _NAMES = _Part("texts", "texts", value="texts"), _Part("names", "names", value="names")
@@ -119,6 +123,20 @@ class _Description(NamedTuple):
     """Whether all its objects could be examined."""
 
 
+class _LibraryClosure:
+    """Replaces a function that a library keeps inside an object, such as the `connect` of an SQLAlchemy engine. It is
+    state of that object, and may change or disappear."""
+
+    def __init__(self, name: str, digest: bytes) -> None:
+        self.__qualname__ = name
+        self.digest = digest
+
+
+ModuleState = dict[str, tuple[bytes, tuple[tuple[str, bytes], ...]]]
+"""The digest and the parts of each variable and class of the imported modules. A part has its name, and a digest if it
+is a `_LibraryClosure`."""
+
+
 def digest_of(value: object) -> str:
     """As `Describer.digest`."""
     return Describer().digest(value)
@@ -127,7 +145,10 @@ def digest_of(value: object) -> str:
 class Describer:
     """Computes digests of values, and remembers the descriptions of their parts."""
 
-    def __init__(self) -> None:
+    def __init__(self, submitted: ModuleState | None = None, sent: Collection[object] = ()) -> None:
+        """`submitted` replaces the current state of the modules, except for `sent`, a result of `variables_sent`."""
+        self._submitted = submitted or {}
+        self._sent = sent
         self._descriptions: dict[object, tuple[object, _Description]] = {}
         """Parts with their descriptions, by key. The part is kept, so that no other object gets its id."""
         self._closures: dict[tuple[object, ...], tuple[bytes, Sequence[object]]] = {}
@@ -148,6 +169,14 @@ class Describer:
         parts = (self._descriptions[key] for key in self._closure(description.parts)[1])
         return description.digest, [(_label(part), own.digest) for part, own in parts]
 
+    def module_state(self, script: str) -> ModuleState:
+        """The variables and classes that were described so far, except those in the file `script`."""
+        return {
+            name: (description.digest, tuple(self._submitted_parts(part)))
+            for part, description in self._descriptions.values()
+            if (name := _name_in_module(part)) and _file(part) != script
+        }
+
     def _closure(self, parts: Sequence[object]) -> tuple[bytes, Sequence[object]]:
         first = tuple(map(_key, parts))
         if first in self._closures:
@@ -160,7 +189,7 @@ class Describer:
                 if (key := _key(part)) not in numbers:
                     numbers[key] = len(numbers)
                     if key not in self._descriptions:
-                        self._descriptions[key] = part, self._describe_part(part)
+                        self._descriptions[key] = part, self._as_submitted(part) or self._describe_part(part)
                     description = self._descriptions[key][1]
                     combined.update(description.digest)
                     worklist.append([*description.parts])
@@ -179,12 +208,37 @@ class Describer:
         self._closures[first] = combined.digest(), list(numbers)
         return self._closures[first]
 
+    def _submitted_parts(self, part: object) -> Iterator[tuple[str, bytes]]:
+        for each in self._descriptions[_key(part)][1].parts:
+            digest = b""
+            if _is_library_object(part) and isinstance(each, FunctionType) and _is_installed(_file(each)):
+                own = self._descriptions[_key(each)][1]
+                digest = self._closure([each])[0] if own.parts else own.digest
+            yield _printable_name(each), digest
+
+    def _as_submitted(self, part: object) -> _Description | None:
+        """None: the submission has not described this part, or its description refers to something that is gone."""
+        if isinstance(part, _LibraryClosure):
+            return _Description(part.digest, ())
+        submitted = self._submitted.get(_name_in_module(part)) if self._submitted else None
+        if submitted is None or _key(part) in self._sent or not _is_imported(part):
+            return None
+        digest, parts = submitted
+        current: dict[str, list[object]] = {name: [] for name, closure in parts if not closure}
+        for each in self._describe_part(part).parts if current else ():
+            current.get(_printable_name(each), []).append(each)
+        try:
+            found = [_LibraryClosure(name, closure) if closure else current[name].pop(0) for name, closure in parts]
+        except IndexError:
+            return None
+        return _Description(digest, tuple(found))
+
     def _describe_part(self, part: object) -> _Description:
         description = self._describe(_content(part))
         if description.is_complete:
             return description
         file = _file(part)
-        if isinstance(part, _Part) and type(part.value) not in _PLAIN and _installed_name(type(part.value)):
+        if _is_library_object(part):
             # Tasks get such an object from the import of its module, and its insides differ between processes.
             file = file_of(module_variables.own_module_of(part.value)) or file
             description = self._describe(type(part.value))
@@ -207,6 +261,35 @@ class Describer:
 
 def _key(part: object) -> object:
     return part.key if isinstance(part, _Part) else id(part)
+
+
+def variables_sent(function: FunctionType) -> list[object]:
+    """The keys of the global variables that are pickled with a function that is sent by value."""
+    return [(id(function.__globals__), name) for name, _ in _global_references(function.__code__)]
+
+
+def _is_library_object(part: object) -> TypeGuard[_Part]:
+    """Whether a part is a variable with an instance of an installed class."""
+    return isinstance(part, _Part) and type(part.value) not in _PLAIN and bool(_installed_name(type(part.value)))
+
+
+def _name_in_module(part: object) -> str:
+    """The key of a global variable or a class in a `ModuleState`; empty for other parts."""
+    if isinstance(part, type):
+        return ascii(f"class {part.__module__}.{part.__qualname__}")
+    return ascii(f"{part.module}.{part.name}") if isinstance(part, _Part) and part.module else ""
+
+
+def _printable_name(part: object) -> str:
+    return str(part.name if isinstance(part, _Part) else _name(part)).encode(errors="replace").decode()
+
+
+def _is_imported(part: object) -> bool:
+    """Whether a variable or class is that of an imported module, and not a copy that has come with a task."""
+    if not isinstance(part, _Part):
+        return user_modules.defines(part)
+    module = sys.modules.get(part.module)
+    return module is not None and part.key == (id(vars(module)), part.name)
 
 
 class _TooLarge(Exception):
@@ -293,7 +376,8 @@ class _SortingPickler(_Pickler):
         if not isinstance(obj, set | frozenset):
             return None
         kinds = set(map(type, obj))
-        ordered = sorted(obj) if kinds in ({str}, {int}) else sorted(obj, key=self._rank)
+        # A sole element needs no rank, which could not be computed if the element contains the set.
+        ordered = sorted(obj) if len(obj) == 1 or kinds in ({str}, {int}) else sorted(obj, key=self._rank)
         return type(obj), ordered, getattr(obj, "__dict__", None)
 
     def _rank(self, element: object) -> tuple[bytes, list[str]]:
@@ -480,10 +564,11 @@ def _stable_value(value: object) -> object:
 def _globals(namespace: dict[str, object], names: Sequence[str]) -> list[tuple[str, object]]:
     lazy_imports.resolve(namespace, names)
     file = str(namespace.get("__file__") or "")
+    module = str(namespace.get("__name__") or "")
     values = [(name, namespace[name]) for name in names if name in namespace and name not in _IGNORED_MODULE_ATTRIBUTES]
     values = [(name, _stable_value(value)) for name, value in values]
     return [
-        (name, value if isinstance(value, _PARTS) else _Part((id(namespace), name), name, file, value))
+        (name, value if isinstance(value, _PARTS) else _Part((id(namespace), name), name, file, value, module))
         for name, value in values
     ]
 

@@ -6,11 +6,11 @@ as it reaches them (`reach.py`).
 """
 
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from itertools import islice
 from typing import Any, NamedTuple, Protocol
 
-from meshflow.fingerprints.digest import Describer, digest_of
+from meshflow.fingerprints.digest import Describer, ModuleState, digest_of
 from meshflow.fingerprints.reach import CURRENT_FOLDER, ENVIRONMENT, VARIABLE, Reach, reaching
 from meshflow.hashes import blake2b
 from meshflow.interpreter import process_environment
@@ -77,9 +77,12 @@ class Fingerprints:
         """Those that were described, so that no other object gets the id of one of their attributes."""
 
     @classmethod
-    def for_calls(cls, context_digests: Mapping[str, str], environment_of: Callable[[Any], str]) -> "Fingerprints":
+    def for_calls(
+        cls, context_digests: Mapping[str, str], environment_of: Callable[[Any], str], describer: Describer
+    ) -> "Fingerprints":
         """Those for tasks that a task calls, with the `context_digests` of the submission, and without ingredients."""
         found = cls(None, environment_of)
+        found._describer = describer
         found._context, found.salt, found._max_explained = dict(context_digests), _salt(PYTHON, context_digests), 0
         return found
 
@@ -92,6 +95,16 @@ class Fingerprints:
     def ingredients(self) -> Ingredients:
         """Those of the whole context."""
         return _shortened({name: digest.encode() for name, digest in self._context.items()})
+
+    def digest_of(self, value: object) -> str:
+        """As `Describer.digest`."""
+        return self._describer.digest(value)
+
+    def module_state(self, tasks: Iterable[Task], script: str) -> ModuleState:
+        """That of the modules which these tasks use, other than `script`."""
+        for task in tasks:
+            self.of(task)
+        return self._describer.module_state(script)
 
     def of(self, task: Task) -> Fingerprint:
         """The fingerprint of a task without its name, options and inputs."""

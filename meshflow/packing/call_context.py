@@ -4,13 +4,14 @@ import os
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from meshflow.fingerprints.digest import digest_of
+from meshflow.fingerprints.digest import ModuleState, digest_of
+from meshflow.fingerprints.fingerprint import Fingerprints
 from meshflow.models.dag import Dag
 from meshflow.models.task import BaseTask
 from meshflow.models.wiring import load_defaults
 from meshflow.packing.environments import Environments
 from meshflow.protocol.environment import Environment
-from meshflow.protocol.structs import Struct, field, msgspec
+from meshflow.protocol.structs import Struct, field, msgspec, replace
 
 if TYPE_CHECKING:
     from meshflow.models.workflow import Workflow
@@ -27,6 +28,16 @@ class CallContext(Struct):
     """The environment that was named for the whole run."""
     locks: tuple[tuple[str, bool, Environment], ...] = ()
     """The entries of `Environments.locks` for the tasks that may be called."""
+    module_state: ModuleState = field(default_factory=dict)
+    """Of the modules that callers and their callees use. It makes the key of a call the same in every process."""
+
+    def for_dag(self, tasks: Sequence[BaseTask], fingerprints: Fingerprints, script: str) -> "CallContext":
+        """With what the `fingerprints` of these tasks contribute."""
+        digests = {os.fsencode(name): digest for name, digest in fingerprints.context_digests.items()}
+        if not self.project:
+            return replace(self, digests=digests)
+        module_state = fingerprints.module_state([task for task in tasks if task._may_call], script)
+        return replace(self, digests=digests, module_state=module_state)
 
     def encoded(self) -> bytes:
         """Its form in a bundle, which nodes of all versions can load. It is empty for most workflows."""

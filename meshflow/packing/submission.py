@@ -420,7 +420,6 @@ def _definition(
         uses.update(dict.fromkeys(folder_uses([tasks[each[0]] for each in series])))
     setting_of = declared.settings_of([tasks[each[0]] for each in series], program.folder_of(code.script))
     fingerprints = Fingerprints(_context(code, functions), lambda task: setting_of(task).digest)
-    context_digests = {os.fsencode(name): digest for name, digest in fingerprints.context_digests.items()}
     digests, payloads = pack_tasks(
         tasks,
         max_bytes=max_bytes,
@@ -431,7 +430,7 @@ def _definition(
         fingerprints={each.name: fingerprints.for_cache(each) for each in tasks if each.job_options.cache},
         series=series,
         setting_of=setting_of,
-        call_context=replace(call_context or CallContext(), digests=context_digests).encoded(),
+        call_context=(call_context or CallContext()).for_dag(tasks, fingerprints, code.script).encoded(),
     )
     is_complete = code.snapshot is not None and not code.snapshot.left_out
     spec = dag.spec(digests, persist=persist, is_complete=is_complete, fingerprints=fingerprints, series=series)

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from meshflow.fingerprints.digest import digest_of
 from meshflow.fingerprints.fingerprint import Fingerprints
 from meshflow.models.workflow import Workflow
 from tests.source_tree import ROOT
@@ -265,3 +266,14 @@ def test_fingerprint_depends_on_parent_order_not_names(tmp_path: Path) -> None:
 
     assert pair("    first, second", "    one(3)\n    first, second") == pair()
     assert pair("pair(first, second)", "pair(second, first)") != pair()
+
+
+def test_an_object_may_be_the_sole_element_of_its_own_set() -> None:
+    """The parameters in the statement cache of SQLAlchemy are."""
+
+    class Parameter:
+        def __init__(self, value: int) -> None:
+            self.value = value
+            self.clones = {self}
+
+    assert digest_of(Parameter(1)) == digest_of(Parameter(1)) != digest_of(Parameter(2))

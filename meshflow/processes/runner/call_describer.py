@@ -9,7 +9,7 @@ from types import CodeType, FunctionType
 
 from meshflow.dependencies.observer import observer
 from meshflow.dependencies.states import status_of
-from meshflow.fingerprints.digest import digest_of
+from meshflow.fingerprints.fingerprint import Fingerprints
 from meshflow.ids import short_digest
 from meshflow.interpreter import byte_code
 from meshflow.labels import value_label
@@ -57,14 +57,14 @@ class CallDescriber:
     def _has_handlers(self) -> bool:
         return any(code.co_exceptiontable for own in self.own_code for code in byte_code.nested(own))
 
-    def facts(self, call: WiredCall, role: Role, now: float) -> CallFacts:
+    def facts(self, call: WiredCall, role: Role, now: float, fingerprints: Fingerprints) -> CallFacts:
         """`now` is the time by the caller's clock."""
         new_count = len(self.seen_failures) - self._reported_count
         self._reported_count += new_count
         return CallFacts(
             at=now,
             lag_s=time.time() - now,
-            arguments=tuple(_arguments(call)),
+            arguments=tuple(_arguments(call, fingerprints)),
             has_handlers=role.has_handlers or self._has_handlers,
             is_cleanup=role.is_cleanup,
             may_undo=role.may_undo and not call.is_wait,
@@ -105,7 +105,7 @@ def _has_changed_since(path: str, moment: float) -> bool:
     return status is None or is_since(status.st_ctime_ns, int(moment * 1e9))
 
 
-def _arguments(call: WiredCall) -> Iterator[tuple[str, str, str]]:
+def _arguments(call: WiredCall, fingerprints: Fingerprints) -> Iterator[tuple[str, str, str]]:
     """A sole argument that may be large gets no digest: if no other one differs, it does."""
     values = dict(islice(named_arguments(call), _MAX_ARGUMENTS))
     for name, value in values.items():
@@ -119,4 +119,4 @@ def _arguments(call: WiredCall) -> Iterator[tuple[str, str, str]]:
         elif type(value) is float or (type(value) is int and abs(value) < sys.maxsize):
             yield name, text, short_digest(repr(value).encode())[:_DIGITS]  # This is several times as fast.
         else:
-            yield name, text, digest_of(value)[:_DIGITS]
+            yield name, text, fingerprints.digest_of(value)[:_DIGITS]

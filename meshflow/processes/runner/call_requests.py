@@ -4,7 +4,6 @@ from collections import Counter
 from typing import NamedTuple
 
 from meshflow.errors import UsageError
-from meshflow.fingerprints.digest import digest_of
 from meshflow.fingerprints.fingerprint import Fingerprints
 from meshflow.ids import short_digest
 from meshflow.packing.bundles import Bundle
@@ -42,9 +41,9 @@ class CallRequests:
         """Count a call. Equal calls get different keys."""
         tasks, result, earlier = call.tasks, call.dag.result_task, call.arguments.values()
         # The fingerprint of a task with unusual objects is empty.
-        code = [fingerprints.of(task).digest or self._pack(call, fingerprints)[0] for task in tasks]
+        code = [fingerprints.of(task).digest or self._pack(call)[0] for task in tasks]
         graph = [task.name for task in call.dag.tasks], call.dag.edges, result
-        site = digest_of(([*map(given_to, tasks)], [each._site for each in earlier]))
+        site = fingerprints.digest_of(([*map(given_to, tasks)], [each._site for each in earlier]))
         content = self._salt + repr((code, site, graph, [each._key for each in earlier]))
         is_unrepeatable = any(task.job_options.at_most_once for task in tasks)
         self._unrepeatable[result] += is_unrepeatable
@@ -69,7 +68,7 @@ class CallRequests:
             UsageError: the call is too large.
         """
         with run_data.collected_for_call() as blobs:
-            digests, payloads = self._pack(call, fingerprints)
+            digests, payloads = self._pack(call)
         spec = call.dag.spec([digests.get(task.name, "") for task in call.dag.tasks], fingerprints=fingerprints)
         encoded = wire.encode(self._settings.apply(spec, call, digests, has_data=bool(blobs)), is_sound=True)
         if (size_bytes := len(encoded) + sum(map(len, payloads.values()))) > MAX_CALL_BYTES:
@@ -83,10 +82,13 @@ class CallRequests:
             key, site, encoded, payloads, arguments, label_of(call), facts.is_cleanup, position, facts=facts
         )
 
-    def _pack(self, call: WiredCall, fingerprints: Fingerprints) -> tuple[dict[str, str], dict[str, bytes]]:
+    def _pack(self, call: WiredCall) -> tuple[dict[str, str], dict[str, bytes]]:
         """The digest of the bundle of each task, and the bundles."""
         tasks = call.tasks
-        cached = {task.name: fingerprints.for_cache(task) for task in tasks if task.job_options.cache}
+        cached = {}
+        if with_cache := [task for task in tasks if task.job_options.cache]:
+            fingerprints = self._settings.cache_fingerprints()
+            cached = {task.name: fingerprints.for_cache(task) for task in with_cache}
         digests, payloads = self._bundle.pack_called(
             tasks, cached, self._settings.setting_of, is_warm=bool(self._settings.profile.warm)
         )

@@ -1,10 +1,13 @@
 """Gives the tasks of a call what a submission gives to its own tasks: volumes, scripts, environments and a pool."""
 
+import inspect
 import os
 from collections.abc import Mapping
+from types import FunctionType
 
 from meshflow.core.dispatch.constraints import parse_queue_option
 from meshflow.errors import UsageError
+from meshflow.fingerprints.digest import Describer, variables_sent
 from meshflow.fingerprints.fingerprint import Fingerprints
 from meshflow.models.option_table import NODE
 from meshflow.models.task import BaseTask
@@ -29,15 +32,26 @@ class CallSettings:
         self.profile = profile_of(job.profile)
         self._bundle, self._pool = bundle, parse_queue_option(job.queue)[1]
         self._digests = {os.fsdecode(name): digest for name, digest in context.digests.items()}
+        self._module_state = context.module_state
         self._environments = Environments(
             context.environment, {(name, runs): each for name, runs, each in context.locks}
         )
         self._own_name = self._environments._kind_of(caller)[0]
         self._own = Setting(self.profile.environment, self.profile.runs_functions)
 
-    def fingerprints(self) -> Fingerprints:
-        """New ones for each call, because the caller may have changed the values that the code uses."""
-        return Fingerprints.for_calls(self._digests, lambda task: self.setting_of(task).digest)
+    def fingerprints(self, call: WiredCall) -> Fingerprints:
+        """New ones for each call, because the caller may have changed the values that are sent with the code."""
+        functions = [each for task in call.tasks for each in vars(task).values() if type(each) is FunctionType]
+        unwrapped = [each for each in map(inspect.unwrap, functions) if type(each) is FunctionType]
+        sent = {key for function in (*functions, *unwrapped) for key in variables_sent(function)}
+        return self._fingerprints(Describer(self._module_state, sent))
+
+    def cache_fingerprints(self) -> Fingerprints:
+        """Those for the cache. They have the current state of the modules, because a miss does no harm."""
+        return self._fingerprints(Describer())
+
+    def _fingerprints(self, describer: Describer) -> Fingerprints:
+        return Fingerprints.for_calls(self._digests, lambda task: self.setting_of(task).digest, describer)
 
     def complete_steps(self, call: WiredCall) -> None:
         """Give the steps of a call the default volume and their scripts, and check their order."""

@@ -251,7 +251,7 @@ class TaskCaller:
         data = run_data.RunData()
         with self._lock, _unobserved(), run_data.collected(data):
             self._settings.complete_steps(call)
-            fingerprints = self._settings.fingerprints()
+            fingerprints = self._settings.fingerprints(call)
             identity = self._requests.identify(call, fingerprints)
             pack = partial(self._pack, call, identity, fingerprints, role)
             if not is_deferred:
@@ -274,7 +274,7 @@ class TaskCaller:
         return role.as_cleanup() if is_told_to_end and (role.may_undo or is_interrupted) else role
 
     def _pack(self, call: WiredCall, identity: Identity, fingerprints: Fingerprints, role: Role) -> StartCall:
-        facts = self._describer.facts(call, role, self._now())
+        facts = self._describer.facts(call, role, self._now(), fingerprints)
         if role.has_handlers and self._with_effects and not call.is_wait and (blocks := self._checkpoint.blocks):
             facts = replace(facts, own_cleanup=self._own_cleanups.place_in_blocks(blocks))
         if call.is_wait or not self._with_effects or is_concurrent():
