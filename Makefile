@@ -96,7 +96,7 @@ older: $(VENV)/.test ## On Python 3.11 (VENV=... PYTHON=...), run the system tes
 OLDER_EXTRAS := 'h5py; python_version < "3.15"' 'onnxruntime; python_version < "3.15"' safetensors
 # tests/costs has the counts of this pandas.
 EXTRAS := $(OLDER_EXTRAS) duckdb netCDF4 pandas==3.1.2 pillow polars pyarrow pydantic-settings python-dotenv \
-	scikit-learn xarray zarr
+	scikit-learn sqlalchemy xarray zarr
 
 extras: $(VENV)/.test ## Install pandas, scikit-learn, xarray and other small libraries without which some tests skip
 	@$(call install,$(EXTRAS))

@@ -438,6 +438,10 @@ def _substitute(obj: Any) -> tuple[object, ...] | None:
     if str(kind.__module__).startswith("numba.") and hasattr(obj, "py_func"):
         signatures = [] if getattr(obj, "_can_compile", True) else list(map(str, obj.signatures))
         return kind, obj.py_func, repr(getattr(obj, "targetoptions", "")), repr(getattr(obj, "locals", "")), signatures
+    if str(kind.__module__).startswith("sqlalchemy."):
+        from meshflow.fingerprints import sqlalchemy_objects  # Few programs need it.
+
+        return sqlalchemy_objects.substitute(obj)
     if kind.__name__ == "Tensor" and kind.__module__ == "torch":
         with suppress(TypeError, RuntimeError):  # NumPy lacks its type or layout.
             return kind, obj.detach().cpu().numpy(), obj.requires_grad, str(obj.device)
