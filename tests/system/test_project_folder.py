@@ -20,7 +20,7 @@ from tests.system.real_mesh import eventually
 pytestmark = pytest.mark.system
 
 IDIOMS = USING_FILES | WITHOUT_FILES
-MOVED = "tasks have run only on hosts that see the project folder"
+MOVED = "tasks were moved to hosts that see the project folder"
 HAS_COPY = "hosts have another folder at the project's path"
 IN_NODE_FOLDER = "tasks have used relative paths"
 

@@ -144,7 +144,8 @@ WORDINGS = {
         "declare such files in inputs= and outputs=, or run these tasks on a host that sees your folder",
     ),
     Topic.PROJECT_FILES: Wording(
-        "tasks have run only on hosts that see the project folder, because they use its files: ",
+        "tasks were moved to hosts that see the project folder, because they use its files: ",
+        "those that had started elsewhere ran again, so check their side effects (at_most_once=True prevents this); "
         "to use all hosts, declare these files in inputs= and outputs=, or in place of a .venv, use environment=",
     ),
     Topic.PROJECT_COPY: Wording(
@@ -256,6 +257,7 @@ _MOVE_CALLS = "start a node for these calls on your host, or use a shared disk"
 CALL_WORDINGS = {
     Topic.PROJECT_FILES: Wording(
         "calls run only on hosts that see your folder, because they use its files: ",
+        "those that had started elsewhere run again, so check their side effects (at_most_once=True prevents this); "
         "to use all hosts, pass the data as arguments and results",
     ),
     Topic.PROJECT_COPY: WORDINGS[Topic.PROJECT_COPY],
