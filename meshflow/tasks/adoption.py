@@ -46,6 +46,9 @@ def assumed_dependencies(
         if path.startswith("/") and states.kind_of(states.status_of(path)) == FILE:
             recording.watch_file(path)
     found = [*recording.dependencies(recording.events, code, lambda: False)]
+    if step._scripts:
+        scripts = step._submitted_scripts()
+        found += map(scripts.dependency, scripts.keys)
     found += map(variable_dependency, step.node_variables if isinstance(step, ShellTask) else ())
     for name in modules if has_python else ():
         module = Dependency(Kind.MODULE, name, "", POSSIBLE)

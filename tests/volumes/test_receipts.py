@@ -246,6 +246,16 @@ def test_adopted_outputs_are_kept_until_their_script_changes(done: Project) -> N
     assert done.run() == ALL
 
 
+def test_adoption_holds_for_a_script_with_a_relative_path(new: Project) -> None:
+    (new.top / "survey.py").write_text(SCRIPT.replace('f"{HERE}/upper.sh', '"sh upper.sh'))
+    assert new.run() == ALL
+    shutil.rmtree(new.top / ".meshflow")
+    assert meshflow.adopt(new.top / "survey.py").counts == {"adopted": 5}
+    assert new.run() == {}
+    (new.top / "upper.sh").write_text('cat "$1"\n')
+    assert new.run() == ALL
+
+
 @pytest.mark.parametrize("command", ["run", "submit"])
 def test_commands_count_the_rows_and_fail_for_a_step_that_would(new: Project, command: str) -> None:
     for number in range(100):
