@@ -20,7 +20,7 @@ from meshflow.sources.project import key_in
 from meshflow.sources.script import current_folder
 from meshflow.system.node_paths import source_name
 from meshflow.volumes import run_folders
-from meshflow.volumes.keys import ALL, is_outside
+from meshflow.volumes.keys import ALL, RESERVED, is_outside
 from meshflow.volumes.patterns import Pattern
 from meshflow.volumes.places import local_folder_of
 
@@ -75,6 +75,24 @@ def warn_of_two_folders(folder: str, steps: Sequence["Step"], tasks: Sequence[Ba
                     "%r means a file in %s for steps, and in %s for other tasks; %s", path, folder, current, _FIX
                 )
                 return
+
+
+def warn_of_earlier_outputs(folder: str, steps: Sequence["Step"], arguments: Mapping[str, object]) -> None:
+    """Warn if the steps are about to write to the script's `folder` what earlier runs have written above it."""
+    current = current_folder()
+    if run_folders.active is not None or not key_in(current, folder) or not os.path.isdir(f"{current}/{RESERVED}"):
+        return
+    own = _on_default_volume(folder, steps)
+    texts = {text for step in own for name in step._outputs for text in name.patterns(step._known_values(arguments))}
+    patterns = [each for each in map(Pattern, sorted(texts - {ALL})) if any(each.literals)]
+    for pattern in ("*".join(map(glob.escape, each.literals)) for each in patterns):
+        if not _has_match(folder, pattern) and (path := next(glob.iglob(pattern, root_dir=current), None)):
+            _log.warning(
+                "%s will not be updated, because the steps write to %s; to use the current folder, give the workflow "
+                "volume=Volume('project', %r)",
+                *(f"{current}/{path}", folder, current),
+            )
+            return
 
 
 def _on_default_volume(folder: str, steps: Sequence["Step"]) -> list["Step"]:

@@ -590,6 +590,18 @@ def test_a_script_keeps_its_folder_if_its_steps_only_write(
     assert "out/a" not in caplog.text
 
 
+def test_a_script_warns_if_earlier_runs_have_left_its_outputs_at_the_top(
+    top: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.chdir(top)
+    write(top, {"out/a": "earlier"})
+    packed(top / "workflow", WRITE, "copy(sample='a')")
+    assert "will not be updated" not in caplog.text
+    (top / ".meshflow").mkdir(exist_ok=True)
+    packed(top / "workflow", WRITE, "copy(sample='a')")
+    assert f"{top}/out/a will not be updated" in caplog.text
+
+
 @pytest.mark.parametrize(
     ("command", "inputs", "typed", "is_refused"),
     [
