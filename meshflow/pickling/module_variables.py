@@ -9,6 +9,7 @@ registries, thread-local state. The receiver has its own, and must use them.
 """
 
 import sys
+import threading
 from collections.abc import Callable
 from types import FunctionType, ModuleType
 from typing import Any
@@ -25,6 +26,8 @@ _MAX_CACHED = 64
 
 _picklable_cache: dict[int, tuple[object, bool]] = {}
 """Variables of modules, by their `id`, and whether they can be pickled."""
+_being_checked: set[tuple[int, int]] = set()
+"""Each thread that is trying to pickle a variable, with the `id` of that variable."""
 
 
 def with_library_references(function: FunctionType, reduced: tuple[Any, ...]) -> tuple[Any, ...]:
@@ -76,9 +79,17 @@ def _find_reference(modules: list[ModuleType], value: object) -> DeferredCall | 
 def _is_singleton(value: object, can_be_pickled: Callable[[object], bool]) -> bool:
     if type(value) is object or random_streams.is_generator(value):
         return True
-    if id(value) not in _picklable_cache:
-        if len(_picklable_cache) >= _MAX_CACHED:
-            del _picklable_cache[next(iter(_picklable_cache))]
-        _picklable_cache[id(value)] = value, True  # It may refer to the function.
-        _picklable_cache[id(value)] = value, can_be_pickled(value)
-    return not _picklable_cache[id(value)][1]
+    if (known := _picklable_cache.get(id(value))) is not None:
+        return not known[1]
+    check = threading.get_ident(), id(value)
+    if check in _being_checked:  # It refers to the function.
+        return False
+    _being_checked.add(check)
+    try:
+        is_picklable = can_be_pickled(value)
+    finally:
+        _being_checked.remove(check)
+    for oldest in [*_picklable_cache][: 1 - _MAX_CACHED]:
+        _picklable_cache.pop(oldest, None)
+    _picklable_cache[id(value)] = value, is_picklable
+    return not is_picklable
