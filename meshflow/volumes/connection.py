@@ -41,6 +41,9 @@ MODE = 0o777
 
 WORK_AREA = f"{RESERVED}/work"
 
+DRAFT_PREFIX = f"{RESERVED}-new-"
+"""Begins the name of a draft beside its key, which is on another disk than `.meshflow/`."""
+
 _MAX_NOTE_BYTES = 64 * 1024 * 1024
 
 
@@ -156,7 +159,8 @@ class Connection:
         self.ignored_links = sorted(path.removeprefix(start) for path in found.keys() - paths)
         # Some filesystems return a file of that name, and some list markers of empty directories.
         keys = [path.removeprefix(start) for path in paths if path.startswith(top) and not path.endswith("/")]
-        return without_caches([key for key in keys if key.startswith(tree)], tree)
+        keys = [key for key in keys if key.startswith(tree) and f"/{DRAFT_PREFIX}" not in key]
+        return without_caches(keys, tree)
 
     def names_in(self, folder: str) -> Sequence[str]:
         """The sorted names in a directory, with a slash after those of directories; none if it does not exist. The
@@ -275,6 +279,9 @@ class Connection:
 
     def _draft_path(self) -> str:
         return f"{self._top}/{RESERVED}/new/{os.urandom(16).hex()}"
+
+    def _draft_path_beside(self, path: str) -> str:
+        return f"{path.rpartition('/')[0]}/{DRAFT_PREFIX}{os.urandom(16).hex()}"
 
     def _version_path(self, sha256: str) -> str:
         return self._path(version_key(sha256))

@@ -2,6 +2,7 @@
 
 Invariants:
 1. A file becomes visible under its key only when it is complete: it is written below `.meshflow/new/`, and then moved.
+   If a link or a mount puts the key on another disk, the file is first copied to a hidden name beside the key.
 2. If a visible file is replaced, the old version stays on the volume, below `.meshflow/old/`, under its checksum. So a
    `FileRef` finds its version, whoever has written to its key since: a repeated attempt, or another run.
 3. An outdated attempt replaces nothing (`fence.py`).
@@ -14,7 +15,7 @@ import errno
 import os
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -111,18 +112,20 @@ class Uploads(FileStates):
 
     def publish_all(self, drafts: Sequence[Draft]) -> None:
         """`publish` each of them, after all are safe on the disk."""
-        if self._is_local:
-            with self._translate_errors("written to"):
-                _sync([draft.path for draft in drafts if draft.path])
-        for draft in drafts:
-            ref, path = draft.ref, self._path(draft.ref.key)
-            if draft.path:
-                with self._translate_errors(f"written to for {ref.key!r}"):
-                    self._put_in_place(draft)
-            if self.is_remote:
-                with suppress(WorkflowError):  # Another process may replace it at the same time.
-                    self._cache_checksum(self._state(path, self._info(path, ref.key), ref.sha256), ref.sha256)
-            self.record(Kind.SAVED, ref.key, ref.sha256)
+        with ExitStack() as cleanup:
+            if self._is_local:
+                with self._translate_errors("written to"):
+                    _sync([draft.path for draft in drafts if draft.path])
+                drafts = [self._on_disk_of_key(draft, cleanup) if draft.path else draft for draft in drafts]
+            for draft in drafts:
+                ref, path = draft.ref, self._path(draft.ref.key)
+                if draft.path:
+                    with self._translate_errors(f"written to for {ref.key!r}"):
+                        self._put_in_place(draft)
+                if self.is_remote:
+                    with suppress(WorkflowError):  # Another process may replace it at the same time.
+                        self._cache_checksum(self._state(path, self._info(path, ref.key), ref.sha256), ref.sha256)
+                self.record(Kind.SAVED, ref.key, ref.sha256)
 
     def discard(self, draft: Draft) -> None:
         """Remove a draft. If this fails, the draft remains without any harm."""
@@ -200,7 +203,27 @@ class Uploads(FileStates):
         return has_mode and found["size"] == ref.size and self.checksum(ref.key) == ref.sha256
 
     def _copy_to_draft(self, source: StrPath, ref: FileRef) -> Draft:
-        draft = Draft(ref, self._draft_path())
+        return self._write_draft(source, Draft(ref, self._draft_path()))
+
+    def _on_disk_of_key(self, draft: Draft, cleanup: ExitStack) -> Draft:
+        """For a folder: the draft itself, or a copy if its key is on another disk."""
+        path = self._path(draft.ref.key)
+        with self._translate_errors(f"written to for {draft.ref.key!r}"):
+            self._make_folder(path)
+            is_same_disk = status(f"{path.rpartition('/')[0]}/").st_dev == self._device
+            return draft if is_same_disk else self._copy_beside_key(draft, cleanup)
+
+    def _copy_beside_key(self, draft: Draft, cleanup: ExitStack) -> Draft:
+        """`cleanup` removes the draft, and the copy unless it was published."""
+        copied = Draft(draft.ref, self._draft_path_beside(self._path(draft.ref.key)))
+        cleanup.callback(self.discard, draft)
+        cleanup.callback(self.discard, copied)
+        self._write_draft(draft.path, copied)
+        _sync([copied.path])
+        return copied
+
+    def _write_draft(self, source: StrPath, draft: Draft) -> Draft:
+        ref = draft.ref
         try:
             self._make_folder(draft.path)
             put_file(self._fs, Path(source), draft.path)
@@ -233,11 +256,10 @@ class Uploads(FileStates):
         try:
             self._fs.mv(draft.path, path)
         except OSError as exc:
-            if exc.errno != errno.EXDEV or not draft.is_original:  # One disk may be mounted twice.
+            if exc.errno != errno.EXDEV or os.path.dirname(draft.path) == os.path.dirname(path):
                 raise
-            copied = self._copy_to_draft(Path(draft.path), ref)
-            _sync([copied.path])
-            return self._put_in_place(copied)
+            with ExitStack() as cleanup:  # One disk may be mounted twice.
+                return self._put_in_place(self._copy_beside_key(draft, cleanup))
         with suppress(FileNotFoundError):  # Another process may replace it at the same time.
             if mark is not None and mark == _mark_of(found := self._file_info(ref.key)):
                 self._remember(ref.key, FileState(ref.size, ref.sha256, stamp_of(found)))
@@ -272,7 +294,29 @@ class Uploads(FileStates):
                 self._fs.cp_file(path, old)
         except refusal:
             with suppress(FileNotFoundError):  # As above.
-                self._fs.mv(path, old)
+                self._move_or_copy(path, old)
+
+    def _move_or_copy(self, path: str, old: str) -> None:
+        """A file of another disk is copied, and stays."""
+        try:
+            self._fs.mv(path, old)
+        except OSError as exc:
+            if exc.errno != errno.EXDEV:
+                raise
+            self._copy_version(path, old)
+            self._confirm_attempt()  # The copy may have taken long.
+
+    def _copy_version(self, path: str, old: str) -> None:
+        draft = self._draft_path()
+        self._make_folder(draft)
+        try:
+            self._fs.cp_file(path, draft)
+            _sync([draft])
+            _copy_mode_and_time(path, draft)
+            self._fs.mv(draft, old)
+        finally:
+            with suppress(OSError):
+                self._fs.rm_file(draft)
 
 
 def _mark_of(found: Mapping[str, Any]) -> object:

@@ -7,7 +7,7 @@ import shutil
 import stat
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
 
@@ -22,7 +22,7 @@ from meshflow.store.sqlite import SqliteStore
 from meshflow.system import file_stamps, file_systems, file_times
 from meshflow.tasks import ShellTask
 from meshflow.testing.lab.spaces import LabFailed, Spaces
-from meshflow.volumes import Volume, file_cache, load_file, save_file, working_folder
+from meshflow.volumes import Volume, VolumeFailed, file_cache, load_file, save_file, uploads, working_folder
 from meshflow.volumes.keys import ALL
 from meshflow.volumes.storage import Storage
 from tests.skips import need_lab, needs, needs_root
@@ -179,6 +179,69 @@ def test_files_are_replaced_without_hard_links(tmp_path: Path, monkeypatch: pyte
     monkeypatch.setattr(os, "link", refuse(errno.EPERM))
     refs = [save_file(text, "a.txt", volume_at(tmp_path)) for text in ("old", "new")]
     assert [load_file(ref) for ref in refs] == ["old", "new"]
+
+
+@pytest.fixture(params=["link", "second mount"])
+def split_volume(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
+    """A folder whose `results` is on another disk, or on another mount of the same disk."""
+
+    def within_mount(move: Callable[[str, str], None]) -> Callable[[str, str], None]:
+        def moved(source: str, target: str) -> None:
+            if str(source).startswith(f"{top}/results/") != str(target).startswith(f"{top}/results/"):
+                refuse(errno.EXDEV)()
+            move(source, target)
+
+        return moved
+
+    (top := tmp_path / "lab").mkdir()
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as other:
+        if request.param == "link":
+            (top / "results").symlink_to(other)
+        else:
+            monkeypatch.setattr(os, "link", within_mount(os.link))
+            monkeypatch.setattr(os, "replace", within_mount(os.replace))
+        yield top
+
+
+def test_outputs_are_saved_and_replaced_on_another_disk(split_volume: Path, run: Run) -> None:
+    volume = volume_at(split_volume)
+    old = save_file("old", "results/a.txt", volume)
+    command = "printf new | tee b.txt > results/a.txt; chmod 750 results/a.txt"
+    run(ShellTask("write", command, outputs=["results/a.txt", "b.txt"], volume=volume))
+    assert (split_volume / "results/a.txt").read_text() == (split_volume / "b.txt").read_text() == "new"
+    assert stat.S_IMODE((split_volume / "results/a.txt").stat().st_mode) == 0o750
+    assert load_file(old) == "old"
+    assert Storage(volume).restore(old)
+    assert (split_volume / "results/a.txt").read_text() == "old"
+    assert (os.listdir(split_volume / "results"), os.listdir(split_volume / ".meshflow/new")) == (["a.txt"], [])
+
+
+def test_removed_output_of_another_disk_is_kept(split_volume: Path) -> None:
+    old = save_file("old", "results/deep/a.txt", volume_at(split_volume))
+    Storage(volume_at(split_volume)).remove_others("results/deep/", [])
+    assert (os.listdir(split_volume / "results"), load_file(old)) == ([], "old")
+
+
+@pytest.mark.parametrize("split_volume", ["link"], indirect=True)
+def test_no_output_is_visible_before_all_are_on_the_other_disk(
+    split_volume: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fill_disk(_: object, _source: Path, path: str) -> None:
+        Path(path).write_text("x")
+        assert storage.keys_below("results/") == []
+        if len(os.listdir(split_volume / "results")) == 2:
+            refuse(errno.ENOSPC)()
+
+    if (split_volume / "results").stat().st_dev == split_volume.stat().st_dev:
+        pytest.skip(needs("a second disk"))
+    storage = Storage(volume_at(split_volume))
+    (tmp_path / "made").write_text("x")
+    drafts = [storage.upload(tmp_path / "made", key, "text") for key in ("a", "results/b", "results/c")]
+    monkeypatch.setattr(uploads, "put_file", fill_disk)
+    with pytest.raises(VolumeFailed, match="No space left"):
+        storage.publish_all(drafts)
+    assert not storage.exists("a")
+    assert os.listdir(split_volume / "results") == []
 
 
 @needs_root
