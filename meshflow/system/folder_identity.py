@@ -37,6 +37,9 @@ _MAX_ROOT_INODE = 1024
 _ROOT_INODES = (1, 2, 128, 256)
 """Those of tmpfs, ext4, XFS and Btrfs."""
 
+_own_tokens: set[bytes] = set()
+"""Those that this process has appended."""
+
 
 def identify(folder: str, marker: str = "") -> FolderIdentity | None:
     """The identity of a folder of this host; None: there is no such folder. If possible, a token is appended to the
@@ -61,6 +64,7 @@ def identify(folder: str, marker: str = "") -> FolderIdentity | None:
         token = os.urandom(_TOKEN_BYTES)
         with suppress(OSError):
             offset = _append(f"{folder}/{marker}", token, stat.S_IMODE(found.st_mode))
+            _own_tokens.add(token)
             if marker == MARKER:
                 hide_from_git(os.path.dirname(f"{folder}/{marker}"))
             return replace(identity, marker=marker, offset=offset, token=token)
@@ -126,9 +130,15 @@ def with_token_time(identity: FolderIdentity) -> FolderIdentity:
 
 
 def is_of_later_run(identity: FolderIdentity, path: str) -> bool:
-    """For such an identity: whether a run that was bound to the folder after this one may have written this file."""
+    """For such an identity: whether this file may be an output of a run that was bound to the folder after this one.
+
+    A kept output shows no trace of its run. So once the command of this run has ended, every file counts. Until then,
+    only newer files do, because runs with different outputs may work side by side.
+    """
     if not identity.marker or not _has_later_token(identity):
         return False
+    if identity.token not in _own_tokens:
+        return True
     found = os.lstat(path)
     return (found.st_mtime_ns if IS_WINDOWS else found.st_ctime_ns) > identity.changed_ns
 

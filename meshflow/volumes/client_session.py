@@ -4,7 +4,8 @@ Invariants:
 1. No request reads or writes outside the folder, whatever a step declares, and wherever a link leads. Nor does any
    request reach the hidden entries of a home folder, which hold the user's keys.
 2. The large drafts of a broken connection are kept for the next one, which continues them.
-3. A run replaces no file that a later run may have written.
+3. A run replaces no file that a later run may have written. Once resumed by another command, it also replaces none
+   that a later run may have kept.
 """
 
 import os
@@ -79,7 +80,7 @@ class _ConfinedStorage(_GuardedStorage):
         if sha256 not in self.written and is_of_later_run(self.identity, path):
             raise VolumeFailed(
                 f"{path.removeprefix(f'{self._top}/')!r} is not replaced, because a later run has used the project "
-                "folder, and the file is newer than this run; if you still need this run's result, start it again"
+                "folder, and may have made or kept this file; if you still need this run's result, start it again"
             )
         super()._archive(path, sha256)
 

@@ -12,6 +12,7 @@ import pytest
 from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.protocol.folders import BoundFolder, Ticket
 from meshflow.protocol.structs import replace
+from meshflow.system import folder_identity
 from meshflow.system.folder_identity import MARKER, identify, is_marked, with_token_time
 from meshflow.values.channel import Channel, ChannelBroken
 from meshflow.volumes import Volume, VolumeFailed, file_cache
@@ -154,6 +155,26 @@ def test_a_run_replaces_no_file_of_a_later_run(tmp_path, monkeypatch):
         with pytest.raises(VolumeFailed, match="'out/later' is not replaced"):
             laptop.storage.remove_others("out/", [])
         for key, text in (("earlier", "new"), ("edited", "second"), ("out/later", "later")):
+            save(key, text)
+            assert (top / key).read_text() == text
+
+
+def test_a_resumed_run_replaces_no_file_that_a_later_run_may_have_kept(tmp_path, monkeypatch):
+    def save(key, text):
+        (tmp_path / "made").write_text(text)
+        laptop.storage.publish(laptop.storage.upload(tmp_path / "made", key, "binary"))
+
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    (top := tmp_path / "project").mkdir()
+    for key in ("kept", "replaced"):
+        (top / key).write_text("good")
+    with closing(Laptop(top)) as laptop:
+        monkeypatch.setattr(folder_identity, "_own_tokens", set())  # As in another command.
+        save("replaced", "first")
+        identify(str(top), MARKER)
+        with pytest.raises(VolumeFailed, match="'kept' is not replaced"):
+            save("kept", "mistake")
+        for key, text in (("replaced", "second"), ("new", "first"), ("kept", "good")):
             save(key, text)
             assert (top / key).read_text() == text
 
