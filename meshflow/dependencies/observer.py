@@ -41,11 +41,12 @@ from meshflow.dependencies.tracing import Trace, variables_of, wrap_popen
 from meshflow.dependencies.versions import Versions
 from meshflow.dependencies.workers import has_fork_server
 from meshflow.ids import RunId, workflow_of
-from meshflow.interpreter import misfit
+from meshflow.interpreter import misfit, process_environment
 from meshflow.interpreter.import_hooks import once_imported
 from meshflow.interpreter.loaded_modules import file_of
 from meshflow.interpreter.process_environment import environment
 from meshflow.interpreter.submitter_shell import has_variable
+from meshflow.interpreter.variable_reads import is_replayed
 from meshflow.interpreter.wrapping import wrap
 from meshflow.pickling import random_streams, reducers
 from meshflow.protocol import dependencies
@@ -547,7 +548,9 @@ class Observer:
     def record_variable(self, name: str) -> None:
         """The task uses an environment variable. Values that the script or the step has set are in its fingerprint."""
         recording, key = self._recording or self._muted, os.fsencode(name)
-        if recording is not None and not is_of_host(name) and os.environb.get(key) == self._variables.get(key):
+        is_sent = name in process_environment.sent_variables or is_replayed(name)
+        is_of_node = not is_sent and os.environb.get(key) == self._variables.get(key)
+        if recording is not None and is_of_node and not is_of_host(name):
             recording.events.append(variable_dependency(name))
         shell_variables.note_read(name)
 

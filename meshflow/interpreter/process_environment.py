@@ -41,6 +41,9 @@ package_variables: dict[bytes, bytes] = {}
 pinned_variables: dict[str, str] = {}
 """In a task process: the variables for the threads and devices of its tasks. Those of a program do not replace them."""
 
+sent_variables: Mapping[str, str] = {}
+"""In a task process: the variables that have come with the last task, and so are in its fingerprint."""
+
 adopted_variables: Variables = {}
 """In a task process: the variables with which its tasks start, in place of those of the node (`submitter_shell.py`)."""
 

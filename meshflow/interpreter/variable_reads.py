@@ -24,6 +24,8 @@ _Reads = dict[tuple[str, str], bytes | None]
 _lock = threading.Lock()
 _readers: dict[object, tuple[int, _Reads]] = {}
 """The open blocks of `record_variable_reads`, with their threads."""
+_replayed: list[Mapping[str, str | None]] = []
+"""The open blocks of `replay_variables`."""
 _iterating_sites: set[tuple[object, int]] = set()
 """The places in the code that go through all variables."""
 
@@ -74,10 +76,17 @@ def replay_variables(variables: Mapping[str, str | None]) -> Iterator[None]:
     """Within the block, these variables have the values from `record_variable_reads`. What the block sets, stays."""
     before = {name: os.environ.get(name) for name, text in variables.items() if os.environ.get(name) != text}
     _set({name: variables[name] for name in before})
+    _replayed.append(variables)
     try:
         yield
     finally:
+        _replayed.remove(variables)
         _set({name: text for name, text in before.items() if os.environ.get(name) == variables[name]})
+
+
+def is_replayed(name: str) -> bool:
+    """Whether an open block of `replay_variables` has this variable."""
+    return any(name in variables for variables in _replayed)
 
 
 def _set(variables: Mapping[str, str | None]) -> None:

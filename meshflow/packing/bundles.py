@@ -272,6 +272,7 @@ class Bundle:
         try:
             if self._python != PYTHON:
                 refuse_byte_code(run_data.filled(self._code)[0], self._python)
+            process_environment.sent_variables = {} if importer.provider is None else self._environment
             if (self._environment or self.folder) and importer.provider is not None:
                 process_environment.set_variables(self._environment)  # The process takes both back after the task.
                 if "TZ" in self._environment or process_environment.REMOVED in self._environment:

@@ -165,3 +165,48 @@ def test_a_variable_that_is_sent_with_the_called_function_counts(client, cache):
     assert "[1, 2]" in run.reason
     edit("flow.py", "(1, 2)", "(1, 3)")
     assert run.retry().result() == [1, 3]
+
+
+READS_VARIABLE = """
+import os
+from meshflow import task, workflow
+{setup}
+
+@task
+def charge():
+    with open("ledger", "a") as file:
+        file.write({url})
+
+@task
+def process():
+    charge().result()
+    assert os.path.exists("repaired")
+
+@workflow
+def main():
+    process()
+"""
+
+
+@pytest.mark.parametrize(
+    ("shell", "setup", "url"),
+    [("bank", "import shop", "shop.URL"), ("", "os.environ['SHOP_URL'] = 'bank'", "os.environ['SHOP_URL']")],
+    ids=["read by a module", "set by the script"],
+)
+def test_a_sent_variable_does_not_depend_on_the_node_that_had_it_too(mesh, monkeypatch, shell, setup, url):
+    monkeypatch.setenv("SHOP_URL", shell)
+    mesh.environment["SHOP_URL"] = "bank"
+    mesh.start("with")
+    mesh.await_ready()
+    Path("shop.py").write_text('import os\nURL = os.environ["SHOP_URL"]\n')
+    Path("flow.py").write_text(READS_VARIABLE.format(setup=setup, url=url))
+    run = mesh.client().submit("flow.py")
+    assert finish(run) is State.FAILED
+    mesh.stop("with")
+    del mesh.environment["SHOP_URL"]
+    mesh.start("without")
+    mesh.await_ready("without")
+    Path("repaired").touch()
+    with mesh.connect() as client:
+        assert finish(client.run(run.id).retry()) is State.COMPLETED
+    assert Path("ledger").read_text() == "bank"
