@@ -15,15 +15,13 @@ Invariants:
 2. The order of a set, memory addresses, and the identity of objects make no difference.
 3. Nothing but lazy imports is imported or executed for this. An object that cannot be examined is represented by its
    type, and by the file of the module that contains it.
-4. With the `ModuleState` of a submission, what a task process has since stored in an imported module makes no
-   difference. A called task imports the module itself, and never gets that state.
 """
 
 import dis
 import functools
 import os
 import sys
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from importlib.machinery import EXTENSION_SUFFIXES
 from itertools import chain
@@ -37,7 +35,7 @@ from meshflow.hashes import blake2b
 from meshflow.interpreter import annotations, byte_code, lazy_imports
 from meshflow.interpreter.loaded_modules import file_of, module_paths
 from meshflow.moved import stored_as
-from meshflow.pickling import arrays, module_variables, random_streams, reducers, run_data, user_modules
+from meshflow.pickling import arrays, module_variables, random_streams, reducers, run_data
 from meshflow.pickling.pickler import PROTOCOL, CodePickler
 from meshflow.sources import shared_libraries
 
@@ -123,20 +121,6 @@ class _Description(NamedTuple):
     """Whether all its objects could be examined."""
 
 
-class _LibraryClosure:
-    """Replaces a function that a library keeps inside an object, such as the `connect` of an SQLAlchemy engine. It is
-    state of that object, and may change or disappear."""
-
-    def __init__(self, name: str, digest: bytes) -> None:
-        self.__qualname__ = name
-        self.digest = digest
-
-
-ModuleState = dict[str, tuple[bytes, tuple[tuple[str, bytes], ...]]]
-"""The digest and the parts of each variable and class of the imported modules. A part has its name, and a digest if it
-is a `_LibraryClosure`."""
-
-
 def digest_of(value: object) -> str:
     """As `Describer.digest`."""
     return Describer().digest(value)
@@ -145,10 +129,7 @@ def digest_of(value: object) -> str:
 class Describer:
     """Computes digests of values, and remembers the descriptions of their parts."""
 
-    def __init__(self, submitted: ModuleState | None = None, sent: Collection[object] = ()) -> None:
-        """`submitted` replaces the current state of the modules, except for `sent`, a result of `variables_sent`."""
-        self._submitted = submitted or {}
-        self._sent = sent
+    def __init__(self) -> None:
         self._descriptions: dict[object, tuple[object, _Description]] = {}
         """Parts with their descriptions, by key. The part is kept, so that no other object gets its id."""
         self._closures: dict[tuple[object, ...], tuple[bytes, Sequence[object]]] = {}
@@ -169,14 +150,6 @@ class Describer:
         parts = (self._descriptions[key] for key in self._closure(description.parts)[1])
         return description.digest, [(_label(part), own.digest) for part, own in parts]
 
-    def module_state(self, script: str) -> ModuleState:
-        """The variables and classes that were described so far, except those in the file `script`."""
-        return {
-            name: (description.digest, tuple(self._submitted_parts(part)))
-            for part, description in self._descriptions.values()
-            if (name := _name_in_module(part)) and _file(part) != script
-        }
-
     def _closure(self, parts: Sequence[object]) -> tuple[bytes, Sequence[object]]:
         first = tuple(map(_key, parts))
         if first in self._closures:
@@ -189,7 +162,7 @@ class Describer:
                 if (key := _key(part)) not in numbers:
                     numbers[key] = len(numbers)
                     if key not in self._descriptions:
-                        self._descriptions[key] = part, self._as_submitted(part) or self._describe_part(part)
+                        self._descriptions[key] = part, self._describe_part(part)
                     description = self._descriptions[key][1]
                     combined.update(description.digest)
                     worklist.append([*description.parts])
@@ -207,31 +180,6 @@ class Describer:
                 combined.update(self._describe([read(each) for each in known if not isinstance(each, _Part)]).digest)
         self._closures[first] = combined.digest(), list(numbers)
         return self._closures[first]
-
-    def _submitted_parts(self, part: object) -> Iterator[tuple[str, bytes]]:
-        for each in self._descriptions[_key(part)][1].parts:
-            digest = b""
-            if _is_library_object(part) and isinstance(each, FunctionType) and _is_installed(_file(each)):
-                own = self._descriptions[_key(each)][1]
-                digest = self._closure([each])[0] if own.parts else own.digest
-            yield _printable_name(each), digest
-
-    def _as_submitted(self, part: object) -> _Description | None:
-        """None: the submission has not described this part, or its description refers to something that is gone."""
-        if isinstance(part, _LibraryClosure):
-            return _Description(part.digest, ())
-        submitted = self._submitted.get(_name_in_module(part)) if self._submitted else None
-        if submitted is None or _key(part) in self._sent or not _is_imported(part):
-            return None
-        digest, parts = submitted
-        current: dict[str, list[object]] = {name: [] for name, closure in parts if not closure}
-        for each in self._describe_part(part).parts if current else ():
-            current.get(_printable_name(each), []).append(each)
-        try:
-            found = [_LibraryClosure(name, closure) if closure else current[name].pop(0) for name, closure in parts]
-        except IndexError:
-            return None
-        return _Description(digest, tuple(found))
 
     def _describe_part(self, part: object) -> _Description:
         description = self._describe(_content(part))
@@ -263,33 +211,9 @@ def _key(part: object) -> object:
     return part.key if isinstance(part, _Part) else id(part)
 
 
-def variables_sent(function: FunctionType) -> list[object]:
-    """The keys of the global variables that are pickled with a function that is sent by value."""
-    return [(id(function.__globals__), name) for name, _ in _global_references(function.__code__)]
-
-
 def _is_library_object(part: object) -> TypeGuard[_Part]:
     """Whether a part is a variable with an instance of an installed class."""
     return isinstance(part, _Part) and type(part.value) not in _PLAIN and bool(_installed_name(type(part.value)))
-
-
-def _name_in_module(part: object) -> str:
-    """The key of a global variable or a class in a `ModuleState`; empty for other parts."""
-    if isinstance(part, type):
-        return ascii(f"class {part.__module__}.{part.__qualname__}")
-    return ascii(f"{part.module}.{part.name}") if isinstance(part, _Part) and part.module else ""
-
-
-def _printable_name(part: object) -> str:
-    return str(part.name if isinstance(part, _Part) else _name(part)).encode(errors="replace").decode()
-
-
-def _is_imported(part: object) -> bool:
-    """Whether a variable or class is that of an imported module, and not a copy that has come with a task."""
-    if not isinstance(part, _Part):
-        return user_modules.defines(part)
-    module = sys.modules.get(part.module)
-    return module is not None and part.key == (id(vars(module)), part.name)
 
 
 class _TooLarge(Exception):

@@ -10,7 +10,8 @@ from collections.abc import Callable, Iterable, Mapping
 from itertools import islice
 from typing import Any, NamedTuple, Protocol
 
-from meshflow.fingerprints.digest import Describer, ModuleState, digest_of
+from meshflow.fingerprints.digest import Describer, digest_of
+from meshflow.fingerprints.module_state import ModuleState, module_state_of
 from meshflow.fingerprints.reach import CURRENT_FOLDER, ENVIRONMENT, VARIABLE, Reach, reaching
 from meshflow.hashes import blake2b
 from meshflow.interpreter import process_environment
@@ -104,7 +105,7 @@ class Fingerprints:
         """That of the modules which these tasks use, other than `script`."""
         for task in tasks:
             self.of(task)
-        return self._describer.module_state(script)
+        return module_state_of(self._describer, script)
 
     def of(self, task: Task) -> Fingerprint:
         """The fingerprint of a task without its name, options and inputs."""

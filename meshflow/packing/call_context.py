@@ -4,8 +4,9 @@ import os
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from meshflow.fingerprints.digest import ModuleState, digest_of
+from meshflow.fingerprints.digest import digest_of
 from meshflow.fingerprints.fingerprint import Fingerprints
+from meshflow.fingerprints.module_state import ModuleState
 from meshflow.models.dag import Dag
 from meshflow.models.task import BaseTask
 from meshflow.models.wiring import load_defaults

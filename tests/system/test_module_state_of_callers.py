@@ -50,6 +50,24 @@ def connect():
     stack.pop_all()
     return connect.__name__
 """,
+    "decorator": """
+import functools
+def counted(function):
+    statistics = {}
+    @functools.wraps(function)
+    def wrapper():
+        statistics["calls"] = statistics.get("calls", 0) + 1
+        function()
+    return wrapper
+@counted
+@counted
+def connect():
+    pass
+""",
+    "default value": """
+def connect(_pool=[]):
+    _pool.append(1)
+""",
     "context manager": """
 import contextlib, os
 _pids = []

@@ -7,8 +7,9 @@ from types import FunctionType
 
 from meshflow.core.dispatch.constraints import parse_queue_option
 from meshflow.errors import UsageError
-from meshflow.fingerprints.digest import Describer, variables_sent
+from meshflow.fingerprints.digest import Describer
 from meshflow.fingerprints.fingerprint import Fingerprints
+from meshflow.fingerprints.module_state import SubmittedDescriber, variables_sent
 from meshflow.models.option_table import NODE
 from meshflow.models.task import BaseTask
 from meshflow.packing.bundles import Bundle
@@ -44,7 +45,7 @@ class CallSettings:
         functions = [each for task in call.tasks for each in vars(task).values() if type(each) is FunctionType]
         unwrapped = [each for each in map(inspect.unwrap, functions) if type(each) is FunctionType]
         sent = {key for function in (*functions, *unwrapped) for key in variables_sent(function)}
-        return self._fingerprints(Describer(self._module_state, sent))
+        return self._fingerprints(SubmittedDescriber(self._module_state, sent))
 
     def cache_fingerprints(self) -> Fingerprints:
         """Those for the cache. They have the current state of the modules, because a miss does no harm."""
