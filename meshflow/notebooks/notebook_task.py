@@ -2,6 +2,7 @@
 
 import json
 import os
+import posixpath
 import shutil
 import sys
 import tempfile
@@ -25,9 +26,10 @@ from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import MultiTaskData
+from meshflow.notebooks import cell_names
 from meshflow.notebooks.excerpt import excerpt
 from meshflow.notebooks.kernel_session import CANNOT_RUN
-from meshflow.notebooks.parameters import with_parameters
+from meshflow.notebooks.parameters import DEFAULTS_TAG, with_parameters
 from meshflow.notebooks.session import Session
 from meshflow.pickling import pickler
 from meshflow.protocol.outcomes import Note, Topic
@@ -48,19 +50,21 @@ from meshflow.tasks.step_files import Paths, StepFiles
 from meshflow.tasks.step_result import StepFailed, StepResult
 from meshflow.tasks.variables import Variables
 from meshflow.volumes import diversion
-from meshflow.volumes.keys import ALL, covers
+from meshflow.volumes.keys import ALL, covers, format_keys
 
 if TYPE_CHECKING:
     from meshflow.dependencies.mentions import Mentions
 
 _OF_SUBMISSION = ("_submitted_code", "_submitted_notebook", "_submitted_cells")
+_PYTHON = "python"
 
 
 class NotebookTask(Step):
     """Runs a notebook in a separate kernel, and saves the executed notebook, even if a cell has failed.
 
     Values are passed to the notebook as in papermill: a cell that assigns them is inserted after the cell with the tag
-    `parameters`. The final values of the variables in `results` are in the data, under the same names.
+    `parameters`. The paths of labelled files are passed too. The final values of the variables in `results` are in the
+    data, under the same names.
     """
 
     KINDS = ("notebook", "nbdocker")
@@ -204,16 +208,76 @@ class NotebookTask(Step):
         declared = [text for name in (*self._inputs, *self._outputs) for text in name.patterns(values)]
         if not folder:
             return
-        moves_up = not self.has_files and start_folder.moves_up(text for text, _ in self._submitted_cells or ())
-        if moves_up or start_folder.is_written_for(
-            folder, mentions, declared, local_name(self._submitted_scripts().project)
+        cells = self._submitted_sources
+        project = local_name(self._submitted_scripts().project)
+        if (
+            (start_folder.moves_to_top(folder, cells) if self.has_files else start_folder.moves_up(cells))
+            or start_folder.is_written_for(folder, mentions, declared, project)
+            or start_folder.needs_folder(folder, cells, mentions, declared, project)
         ):
             self._start_folder = folder
+
+    @property
+    def _submitted_sources(self) -> list[str]:
+        return [source for source, _ in self._submitted_cells or ()]
+
+    @property
+    def _moves_to_top(self) -> bool:
+        """Whether it starts in its own folder, but works at the top."""
+        from meshflow.notebooks import start_folder  # Few notebooks need it.
+
+        return start_folder.moves_to_top(self._start_folder, self._submitted_sources)
+
+    def _submission_warnings(self) -> list[str]:
+        """Called at the submission, when it has its start folder: what may give other results than are meant."""
+        return [*self._value_warnings(self._submitted_cells or ()), *self._folder_warnings()]
+
+    def _value_warnings(self, cells: cell_names.Cells) -> list[str]:
+        given = {self._varnames.get(name, name) for name in self._params}
+        labelled = [each for names in (self._inputs, self._outputs) for each in zip(names.labels, names, strict=False)]
+        code = "".join(source for source, _ in cells)
+
+        def is_found_otherwise(name: FileName) -> bool:
+            if name.placeholders:
+                return given.issuperset(name.placeholders)
+            return bool(given) or name.has_star or os.path.basename(name.text) in code
+
+        needed = {label for label, name in labelled if not is_found_otherwise(name)} - given - {*self._params}
+        lost = cell_names.overwritten(cells, self._params, needed - self._labels_with_defaults(cells))
+        if not lost:
+            return []
+        return [
+            f"the notebook {self._notebook} overwrites {', '.join(sorted(lost))}, so the values of its task have no "
+            f"effect; assign defaults only in a cell with the tag `{DEFAULTS_TAG}`, and name them in params="
+        ]
+
+    def _folder_warnings(self) -> list[str]:
+        from meshflow.notebooks import start_folder  # Task processes do not need it.
+
+        folder = os.path.dirname(self._submitted_notebook)
+        if self._start_folder or not folder or not (self.has_files or self._may_start_in_subfolder):
+            return []
+        cells = self._submitted_sources
+        paths = start_folder.doubtful_paths(folder, cells, local_name(self._submitted_scripts().project))
+        doubt = "its change of folder" if start_folder.always_moves_up(cells) else format_keys(paths, 3)
+        if not doubt:
+            return []
+        advice = "write its paths from the top, or begin it with a %cd to the top"
+        return [
+            f"the notebook {self._notebook} starts at the top of the project, and not in {folder}/ as in Jupyter, so "
+            f"{doubt} may lead to the wrong place; {advice if self.has_files else 'choose its folder with workspace='}"
+        ]
+
+    def _labels_with_defaults(self, cells: cell_names.Cells) -> set[str]:
+        labels = {*self._inputs.labels, *self._outputs.labels}
+        return labels and labels & cell_names.literal_defaults(cells)
 
     def _located_mentions(self, mentions: "Mentions") -> "Mentions":
         from meshflow.notebooks import start_folder  # Task processes do not need it.
 
-        return start_folder.from_top(self._start_folder, mentions) if self._start_folder else mentions
+        if not self._start_folder:
+            return mentions
+        return start_folder.from_top(self._start_folder, mentions, leaves_folder=self._moves_to_top)
 
     def _from_start(self, files: StepFiles) -> StepFiles:
         """The files with the paths that the kernel needs for their labels."""
@@ -221,7 +285,7 @@ class NotebookTask(Step):
         def moved(paths: Paths) -> Paths:
             up = "../" * len(PurePath(self._start_folder).parts)
             return {
-                label: [up + each for each in path] if isinstance(path, list) else up + path
+                label: [posixpath.join(up, x) for x in path] if isinstance(path, list) else posixpath.join(up, path)
                 for label, path in paths.items()
             }
 
@@ -236,7 +300,9 @@ class NotebookTask(Step):
         start = self._start_in(scripts.project, scripts.folder) or NOWHERE
         with observer.paused():
             reader = ScriptReader(start, self._env, scripts.folder)
-            keys = reader.read([("python", f"{scripts.folder}/{notebook}")]).intersection(scripts.keys) - {notebook}
+            entering = [("cd", self._start_folder)] if self._start_folder else []
+            named = reader.read([*entering, ("python", f"{scripts.folder}/{notebook}")])
+            keys = named.intersection(scripts.keys) - {notebook}
             used = {f"{scripts.folder}/{key}": scripts.dependency(key) for key in sorted(keys)}
         observer.record_scripts(used, are_all=self.has_files and not reader.found.imports_anything)
         roots = [os.path.dirname(notebook), *sorted(reader.keys_of(reader.notebook_roots))]
@@ -313,7 +379,7 @@ class NotebookTask(Step):
         variables = self._variables(data, store, files)
         output = self._output.render(self.name, variables)
         self._refuse_unsent_output(output)
-        if self._start_folder:
+        if self._start_folder and not self._moves_to_top:
             variables = self._variables(data, store, self._from_start(files))
         scripts, env = self._use_scripts() if self._submitted_notebook else ((), {})
         if (
@@ -342,7 +408,7 @@ class NotebookTask(Step):
                 with only_cells_count, lookup_watch.unwatched():
                     notebook = self._source_of(workspace, session)
                 values = self._values(variables)
-                self._prepare(notebook, session, values)
+                self._prepare(notebook, session, values, variables)
                 record_given_paths(observer.recording, [*values.values(), *self._env.values()])
                 observer.record_notebook(_code_cells(notebook) or (), str(workspace / self._start_folder))
                 try:
@@ -406,15 +472,31 @@ class NotebookTask(Step):
         self._submitted_scripts().copy(self._submitted_notebook, str(copy))
         return copy
 
-    def _prepare(self, notebook: Path, session: Session, values: Mapping[str, object]) -> None:
+    def _with_values(
+        self, content: Mapping[str, Any], cells: cell_names.Cells, values: Mapping[str, object], variables: Variables
+    ) -> dict[str, Any]:
+        """The notebook with the values and the labelled paths. A label replaces no variable except its default."""
+        if content.get("metadata", {}).get("kernelspec", {}).get("language", _PYTHON).lower() != _PYTHON:
+            return with_parameters(content, values)
+        if not self._submitted_notebook:  # The submission has not seen it.
+            for warning in self._value_warnings(cells):
+                print(f"note: {warning}", file=sys.stderr)
+        labels = {*self._inputs.labels, *self._outputs.labels} - {*self._params}
+        with_defaults = labels & self._labels_with_defaults(cells)
+        others = labels and (labels - with_defaults) & cell_names.used_names(cells)
+        after_defaults = {**values, **{label: variables[label] for label in sorted(with_defaults)}}
+        return with_parameters(content, after_defaults, {label: variables[label] for label in sorted(others)})
+
+    def _prepare(self, notebook: Path, session: Session, values: Mapping[str, object], variables: Variables) -> None:
         """Write the notebook for this execution, also to the place of the executed notebook."""
         try:
             content = json.loads(read_text(notebook))
             if not isinstance(content, dict) or content.get("nbformat") != 4 or "cells" not in content:
                 raise WorkflowError(f"{str(notebook)!r} of task {self.name!r} is no notebook of format 4")
             session.output.parent.mkdir(parents=True, exist_ok=True)
+            text = json.dumps(self._with_values(content, _code_cells(notebook) or (), values, variables), indent=1)
             for path in (session.notebook, session.output):
-                path.write_text(json.dumps(with_parameters(content, values), indent=1), encoding="utf-8")
+                path.write_text(text, encoding="utf-8")
         except ValueError as exc:
             raise WorkflowError(f"{str(notebook)!r} of task {self.name!r} is no notebook: {exc}") from exc
         except OSError as exc:

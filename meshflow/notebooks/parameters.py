@@ -2,6 +2,8 @@
 
 The convention is that of papermill. The new cell comes after the cell with the tag `parameters`, which contains the
 defaults of the notebook. If there is no such cell, it becomes the first one. A cell from an earlier run is replaced.
+
+Values that must not replace a variable of the notebook are assigned in a further cell, before all others.
 """
 
 import math
@@ -17,27 +19,31 @@ from meshflow.errors import WorkflowError
 DEFAULTS_TAG = "parameters"
 INJECTED_TAG = "injected-parameters"
 
+_FIRST_CELL_ID = "injected-files"
+
 _MINOR_WITH_IDS = 5
 """From format 4.5 on, each cell must have an id. In older formats, ids are not allowed."""
 
 _LEAVES = (type(None), bool, int, str, bytes)
 
 
-def with_parameters(notebook: Mapping[str, Any], values: Mapping[str, object]) -> dict[str, Any]:
-    """A copy of a notebook (in the form of its file) with assignments of `values`.
+def with_parameters(
+    notebook: Mapping[str, Any], values: Mapping[str, object], at_start: Mapping[str, object] | None = None
+) -> dict[str, Any]:
+    """A copy of a notebook (in the form of its file) with assignments of `values`, and of `at_start` in a first cell.
 
     Raises:
         WorkflowError: a name cannot be the name of a variable, or a value cannot be written as a literal.
     """
     changed = deepcopy(dict(notebook))
     cells = [cell for cell in changed["cells"] if INJECTED_TAG not in _tags(cell)]
-    if values:
-        place = next((index for index, cell in enumerate(cells, start=1) if DEFAULTS_TAG in _tags(cell)), 0)
-        cells.insert(
-            place, _cell("\n".join(f"{_validate_name(name)} = {literal(name, values[name])}" for name in values))
-        )
-        if changed.get("nbformat_minor", 0) >= _MINOR_WITH_IDS:
-            cells[place]["id"] = INJECTED_TAG
+    after_defaults = next((index for index, cell in enumerate(cells, start=1) if DEFAULTS_TAG in _tags(cell)), 0)
+    for place, cell_id, given in ((after_defaults, INJECTED_TAG, values), (0, _FIRST_CELL_ID, at_start)):
+        if given:
+            lines = [f"{_validate_name(name)} = {literal(name, value)}" for name, value in given.items()]
+            cells.insert(place, _cell("\n".join(lines)))
+            if changed.get("nbformat_minor", 0) >= _MINOR_WITH_IDS:
+                cells[place]["id"] = cell_id
     changed["cells"] = cells
     return changed
 

@@ -16,7 +16,7 @@ from contextlib import suppress
 from functools import cache
 from itertools import islice
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple, Protocol, cast
 
 from meshflow.dependencies.named_files import read_text
 from meshflow.dependencies.scripts import NOWHERE, SUFFIXES, ScriptReader, is_script
@@ -39,11 +39,20 @@ from meshflow.volumes.places import local_folder_of
 if TYPE_CHECKING:
     from meshflow.tasks.step import Step
 
+    class _Notebook(Protocol):
+        """A `NotebookTask`, which this layer cannot import."""
+
+        _notebook: str
+
+        def _submission_warnings(self) -> list[str]: ...
+
+
 _MAX_FOLDERS = 200
 _MAX_ENTRIES = 500
 """A search looks at so many folders, and at so many entries of each folder."""
 _MAX_SEARCHED_BYTES = 1024 * 1024
 """A larger file is only sent if a step names the file."""
+_NOTEBOOK_KIND = "notebook"
 
 _log = logging.getLogger(__name__)
 
@@ -55,6 +64,25 @@ class _Selection(NamedTuple):
     keys: set[str]
     named: set[str]
     """The keys that its commands spell out, and those that these scripts use."""
+
+
+def _as_notebook(step: "Step") -> "_Notebook | None":
+    is_notebook = _NOTEBOOK_KIND in step.KINDS and hasattr(step, "_submission_warnings")
+    return cast("_Notebook", step) if is_notebook else None
+
+
+def _warn_of_notebooks(steps: Iterable["Step"]) -> None:
+    notebooks = filter(None, map(_as_notebook, steps))
+    for warning in dict.fromkeys(text for each in notebooks for text in each._submission_warnings()):
+        _log.warning("note: %s", warning)
+
+
+def _commands_of(step: "Step", values: Mapping[str, object]) -> list[str | Sequence[str]]:
+    """A notebook may start in its own folder, which is only decided when it has its scripts. A reader that enters a
+    folder looks there too."""
+    notebook = _as_notebook(step)
+    folder = "" if notebook is None else os.path.dirname(notebook._notebook)
+    return [*([("cd", folder)] if folder else []), *step._foreseen_commands(values)]
 
 
 def with_scripts(
@@ -93,6 +121,7 @@ def with_scripts(
     own = project_folder(next(iter(workflow.functions), None))
     inputs = InputSelector(_enclosing(_project_of(workflow), [own, current_folder()]) or [own], selector.copy_of)
     inputs.select_all(steps, arguments, other_outputs)
+    _warn_of_notebooks(steps)
     readers.update({path: [*each] for path, each in inputs.readers.items()})
     return code
 
@@ -112,6 +141,7 @@ def select_stored_scripts(
                 (source_name(folder), roots.index(folder), tuple(sorted(keys))), selector.copy_of(folder)
             )
     InputSelector([project], selector.copy_of).select_all(steps, {}, [ALL])  # The outputs of other calls are not known.
+    _warn_of_notebooks(steps)
 
 
 def with_possible_scripts(workflow: Workflow, code: CodeSource) -> CodeSource:
@@ -164,7 +194,7 @@ class _Selector:
         for project in _enclosing(self._project, [start, self._project, self._current]):
             copy = self.copy_of(project)
             reader = ScriptReader(step._start_in(project, copy) or NOWHERE, step._env, copy, project)
-            named = reader.read(step._foreseen_commands(values))
+            named = reader.read(_commands_of(step, values))
             written = {*reader.found.outputs, *reader.found.logs}
             self.written |= reader.keys_of(written & reader.found.of_project if step.has_files else written)
             keys = set(named)
