@@ -1,7 +1,8 @@
 """Notices runs of one pipeline that work in the same folder at the same time.
 
-Such runs are safe, but each runs the steps that the other has not finished. Private nodes do not see each other's open
-runs, so `meshflow run` uses file locks. Each lock is one byte of a single empty file, and ends with its process.
+Each such run gets its own files, but runs the steps that the other has not finished, and the folder keeps the outputs
+that were saved last. Private nodes do not see each other's open runs, so `meshflow run` uses file locks. Each lock is
+one byte of a single empty file, and ends with its process.
 """
 
 import os
@@ -31,7 +32,7 @@ if TYPE_CHECKING:
 _LOCK_FILE = "pipelines.lock"
 _POLL_S = 0.1
 _MAX_RUNS = 20
-_CONSEQUENCE = "steps that both runs need may run twice"
+_CONSEQUENCE = "steps that both runs need may run twice, and its older results may replace those of this run"
 
 
 @contextmanager
@@ -62,7 +63,10 @@ def after_identical_runs(
                 hint("note: another `meshflow run` is doing the same work in this folder; waiting to use its results")
                 _await_lock(file, work, timeout_s)
             if not _try_lock(file, _offset(script)) and not is_remote:
-                hint(f"note: another `meshflow run` of this workflow is running in this folder; {_CONSEQUENCE}")
+                hint(
+                    f"note: another `meshflow run` of this workflow is running in this folder; {_CONSEQUENCE}; "
+                    "if it is outdated, stop it"
+                )
             fcntl.lockf(file, fcntl.LOCK_SH, 1, _offset(script))
         yield
 
@@ -119,5 +123,8 @@ def note_other_run(run: "RunHandle", submission: "Submission") -> None:
             if is_active and isinstance(spec := ask(GetBlob(other.run, "workflow")), bytes):
                 placement = wire.decode(WorkflowSpec, spec).placement
                 if placement is not None and placement.folder == current_folder():
-                    hint(f"note: run {other.run} of this workflow and folder has not ended; {_CONSEQUENCE}")
+                    hint(
+                        f"note: run {other.run} of this workflow and folder has not ended; {_CONSEQUENCE}; "
+                        f"if it is outdated: meshflow cancel {other.run}"
+                    )
                     return

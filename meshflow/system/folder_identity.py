@@ -67,7 +67,7 @@ def identify(folder: str, marker: str = "") -> FolderIdentity | None:
             _own_tokens.add(token)
             if marker == MARKER:
                 hide_from_git(os.path.dirname(f"{folder}/{marker}"))
-            return replace(identity, marker=marker, offset=offset, token=token)
+            return with_token_time(replace(identity, marker=marker, offset=offset, token=token))
     return identity
 
 
@@ -123,7 +123,7 @@ def _has_later_token(identity: FolderIdentity) -> bool:
 
 
 def with_token_time(identity: FolderIdentity) -> FolderIdentity:
-    """For a client that has just marked its folder: `changed_ns` is the time of the token, by the clock of the disk."""
+    """For a folder that was just marked: `changed_ns` is the time of the token, by the clock of the disk."""
     with suppress(OSError):
         return replace(identity, changed_ns=os.stat(f"{own_path(identity)}/{MARKER}").st_mtime_ns)
     return identity

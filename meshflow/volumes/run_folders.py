@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from meshflow.dependencies.check import ON_DISK, View
 from meshflow.dependencies.observer import observer
 from meshflow.protocol.dependencies import ABSENT, POSSIBLE, Dependency, Kind
-from meshflow.protocol.folders import BoundFolder, Server
+from meshflow.protocol.folders import BoundFolder, FolderIdentity, Server
 from meshflow.system.platforms import IS_LINUX
 from meshflow.volumes.errors import VolumeFailed
 from meshflow.volumes.keys import covering
@@ -43,6 +43,10 @@ class RunFolders:
         self._inspected: dict[Dependency, str] = {}
         self._inputs: dict[str, ServerLink] = {}
         """The served inputs of the job, by their absolute paths with a slash at the end."""
+
+    def identity_of(self, path: str | None) -> FolderIdentity | None:
+        """That of the folder at this path; None: the run has not bound the path."""
+        return self._by_path[path].identity if path is not None and path in self._by_path else None
 
     def link(self, path: str | None) -> "ServerLink | None":
         """The link to the server of a folder; None: this host sees the folder, or the run has not bound the path."""

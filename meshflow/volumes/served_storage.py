@@ -8,7 +8,7 @@ import hashlib
 import os
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -16,9 +16,10 @@ from meshflow.errors import MeshflowError
 from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.system.permissions import current_umask
 from meshflow.values.channel import Channel
-from meshflow.volumes import checksums, diversion, file_cache, read_ahead, run_folders
+from meshflow.volumes import checksums, diversion, file_cache, later_runs, read_ahead, run_folders
 from meshflow.volumes.checksums import FileState
 from meshflow.volumes.connection import TRIES, Access, StrPath, describe
+from meshflow.volumes.errors import MissingFile
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.keys import is_outside
 from meshflow.volumes.places import folder_of
@@ -129,6 +130,13 @@ class ServedStorage(Storage):
     def has_size(self, ref: FileRef) -> bool:
         """Whether the file on the serving host has this size."""
         return bool(self._look_up("has_size", *_fields(ref)))
+
+    def changed_ns(self, key: str) -> int:
+        """When the file on the serving host has last changed."""
+        with suppress(MissingFile):
+            _, _, properties = self._call("find_current", key)
+            return int(properties["ctime_ns"])
+        return 0
 
     def linked_dependencies(self, key: str) -> list[Dependency]:
         """The dependencies on the targets of links, as the serving host resolves them."""
@@ -242,7 +250,8 @@ class ServedStorage(Storage):
 
     def restore(self, ref: FileRef) -> bool:
         """Let the server put a kept version back."""
-        return bool(self._call("restore", *_fields(ref)))
+        with later_runs.replacing(self, [ref]):
+            return bool(self._call("restore", *_fields(ref)))
 
     def remove(self, ref: FileRef) -> None:
         """Let the server remove a file."""

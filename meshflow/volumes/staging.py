@@ -30,7 +30,16 @@ from meshflow.models.task_data import MultiTaskData
 from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.protocol.outcomes import Topic
 from meshflow.system.file_times import is_whole, unsettled_s
-from meshflow.volumes import file_cache, hdf5_links, lost_paths, read_ahead, remarks, run_folders, stale_files
+from meshflow.volumes import (
+    file_cache,
+    hdf5_links,
+    later_runs,
+    lost_paths,
+    read_ahead,
+    remarks,
+    run_folders,
+    stale_files,
+)
 from meshflow.volumes.checksums import FileState
 from meshflow.volumes.connection import WORK_AREA
 from meshflow.volumes.errors import RepeatStep
@@ -798,7 +807,10 @@ class Staging:
                     pointing.append(key)
             if may_move:
                 self._check_paths(folder, drafts.keys(), pointing)
-            storage.publish_all([*drafts.values()])
+            # Its own run has written the inputs that a step replaces, and the reports of failed attempts.
+            made = [each.ref for key, each in drafts.items() if each.path and f"{folder}/{key}" not in self._inputs]
+            with later_runs.replacing(storage, made if may_move else ()):
+                storage.publish_all([*drafts.values()])
         except BaseException:
             for draft in drafts.values():
                 storage.discard(draft)

@@ -25,6 +25,7 @@ from meshflow.errors import WorkflowError
 from meshflow.protocol.dependencies import Kind
 from meshflow.system import linux, permissions
 from meshflow.system.platforms import IS_LINUX, IS_WINDOWS
+from meshflow.volumes import later_runs
 from meshflow.volumes.checksums import FileState, stamp_of
 from meshflow.volumes.connection import MODE, StrPath
 from meshflow.volumes.errors import VolumeFailed
@@ -148,8 +149,19 @@ class Uploads(FileStates):
             self._fs.cp_file(self._version_path(ref.sha256), draft.path)
             if self._is_local:
                 _copy_mode_and_time(self._version_path(ref.sha256), draft.path)
-        self.publish(draft)
+        with later_runs.replacing(self, [ref]):
+            self.publish(draft)
         return True
+
+    def changed_ns(self, key: str) -> int:
+        """For a folder: when a file has last changed, by the clock of its disk; 0: there is no such file.
+
+        Raises:
+            VolumeFailed: the volume cannot be reached.
+        """
+        with self._translate_errors(f"read for {key!r}"), suppress(FileNotFoundError):
+            return int(self._file_info(key)["ctime_ns"])
+        return 0
 
     def has_size(self, ref: FileRef) -> bool:
         """Whether there is a file of this size under its key.
