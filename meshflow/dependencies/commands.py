@@ -12,16 +12,19 @@ import re
 import sys
 import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from functools import lru_cache
+from functools import cache, lru_cache
 from importlib.machinery import EXTENSION_SUFFIXES
 from itertools import dropwhile, pairwise
 from typing import NamedTuple
 
 from meshflow.dependencies import states
+from meshflow.dependencies.editable_installs import MODULE_ENDS, EditableInstalls, modules_in_package, submitted_root
 from meshflow.dependencies.named_files import SCRIPTS, WORD, NamedFiles, is_file, read_text
+from meshflow.dependencies.notebook_cells import Cell, cells_of, imports_in
 from meshflow.dependencies.paths import WORKING_FOLDER, CodeVersion, absolute_path, dependency_name
 from meshflow.interpreter import outline as python
 from meshflow.sources import importer
+from meshflow.sources.source_files import possible_imports, top_of
 from meshflow.system.shell_braces import expand_braces
 from meshflow.system.shell_syntax import COMMAND_OPTION, HOLE, Argument, Call, ShellText, Values, expand, outline
 
@@ -68,7 +71,7 @@ _PERL_USE = re.compile(r"\b(?:use|require) +([^;]{1,200});")
 _BELOW_SCRIPT = re.compile(r"""(?:[)}`]|\$[\w:]+)"?/([\w./-]+)""")
 """A path that follows the folder of a script."""
 
-_MODULE_ENDS = (".py", "/__init__.py", *EXTENSION_SUFFIXES)
+_IGNORES_ENVIRONMENT = re.compile(r"-[A-Za-z]*[IE][A-Za-z]*")
 _MAX_SCRIPTS = 200
 _MAX_CASE_PATTERN = 3
 """A shorter pattern, such as `-*`, is rather one of `case`."""
@@ -88,6 +91,7 @@ def parse_command(arguments: Sequence[str], folder: str, environment: Mapping[st
             reader.add_shell(text)
         case _:
             reader.add_call([Argument(each) for each in arguments])
+    reader.add_editable_modules()
     reader.found.add_related()
     return reader.found
 
@@ -173,6 +177,7 @@ class _Reader:
         """The one that is being read; empty: the command itself."""
         self._python = ""
         """The last one that was started."""
+        self._is_kernel = False
         self._roots: dict[str, None] = {}
         """The folders of the user from which it imports."""
         self._add_roots(environment.get("PYTHONPATH", "").split(":"))
@@ -272,6 +277,7 @@ class _Reader:
     def _add_assignments(self, words: Sequence[str]) -> None:
         for word in words:
             if word.startswith("PYTHONPATH="):
+                self.found.replaces_module_path = True
                 self._add_roots(word.partition("=")[2].split(":"))
 
     def _add_program(self, word: str) -> None:
@@ -362,6 +368,10 @@ class _Reader:
         if path in self.found.code:
             return
         self.found.code[path] = None
+        if path.endswith(".ipynb"):
+            self._add_roots([self._folder, os.path.dirname(path)])
+            for cell in cells_of(path):
+                self._add_imports_of_cell(cell)
         text = read_text(path) if len(self.found.code) <= _MAX_SCRIPTS else ""
         first_line = text.partition("\n")[0] if text.startswith("#!") else ""
         is_python = is_python or is_module or path.endswith(".py") or "python" in first_line
@@ -400,6 +410,8 @@ class _Reader:
     def _add_python(self, arguments: Sequence[str]) -> None:
         """Add what Python runs with these arguments. After `-`, they are the cells of a notebook."""
         option, first, *rest = _after_options(arguments)
+        options = arguments[: len(arguments) - len(rest)]
+        self.found.replaces_module_path |= any(map(_IGNORES_ENVIRONMENT.fullmatch, options))
         if option in ("c", "m") or first == "-":
             self._add_roots([*self.found.folders])
         if option == "m":
@@ -408,7 +420,9 @@ class _Reader:
             self._add_source(python.of_text(first), "")
         elif first == "-":
             for cell in rest:
+                self._is_kernel |= isinstance(cell, Cell)
                 self._add_source(python.of_text(cell), "")
+                self._add_imports_of_cell(cell)
         if "$_" in first or not (option or self._add_scripts(first, is_python=True)):
             self.found.imports_anything = True
 
@@ -416,10 +430,13 @@ class _Reader:
         named = [word for word in first_line[2:].split() if _PYTHON.fullmatch(os.path.basename(word))]
         if named and path in self.found.programs:
             self._python = self._find(named[0]).path
-        if path.endswith(tuple(EXTENSION_SUFFIXES)) or len(self.found.code) > _MAX_SCRIPTS:
+        is_unread = path.endswith(tuple(EXTENSION_SUFFIXES)) or len(self.found.code) > _MAX_SCRIPTS
+        if is_unread:
             self._add_all_modules()
         else:
             self._add_source(python.of_file(path), os.path.dirname(path))
+        if importer.active is not None and path.startswith(f"{importer.active.folder}/"):
+            self.found.has_dynamic_module |= is_unread or python.of_file(path).is_dynamic
 
     def _add_source(self, source: python.Outline, folder: str) -> None:
         self._add_imports(source, folder)
@@ -432,8 +449,15 @@ class _Reader:
         for option, module in pairwise(WORD.findall(" ".join(texts))):
             if option == "-m":
                 self._add_module(f"{module}.__main__")
+        if source.is_dynamic and self._python:
+            names = [name for name in possible_imports(source) if top_of(name)]
+            self.found.outside_imports.update(((self._python, name), None) for name in names)
         if not source.is_understood or source.is_dynamic or "sys.path" in source.text:
             self._add_all_modules()
+
+    def _add_imports_of_cell(self, cell: str) -> None:
+        for source in imports_in(cell):
+            self._add_imports(source, "")
 
     def _add_imports(self, source: python.Outline, folder: str) -> None:
         for name in source.imported():
@@ -450,14 +474,40 @@ class _Reader:
             self._add_path(_OF_PACKAGES[top])
         if self._add_module_in([*self._roots], name) or top in sys.stdlib_module_names or top == "meshflow":
             return
+        if self._python:
+            self.found.outside_imports[self._python, name] = None
         if not self._add_module_in(CodeVersion.active().roots, name) and self._python:
             self.found.packages[self._python, top] = None
+
+    def add_editable_modules(self) -> None:
+        """Add the modules that are read in place, unless the snapshot has the same. They come last, so that a large
+        package does not use up the limit for scripts."""
+        if not self.found.outside_imports:
+            return
+        installs_of = cache(EditableInstalls)
+        is_as_submitted = cache(EditableInstalls.is_as_submitted)
+        modules_of = cache(modules_in_package)
+        done: dict[tuple[str, str], None] = {}
+        while waiting := [each for each in self.found.outside_imports if each not in done]:
+            done |= dict.fromkeys(waiting)
+            for program, name in waiting:
+                self._python = program
+                installs = installs_of(program)
+                paths = installs.files_of(name)
+                top = top_of(name)
+                if not paths or (submitted_root(top) if self._is_kernel else is_as_submitted(installs, top)):
+                    continue
+                for path in paths:
+                    self._add_code(path, is_module=True)
+                if self.found.imports_anything:
+                    for path in modules_of(paths[0]):
+                        self._add_code(path, is_module=True)
 
     def _add_module_in(self, roots: Collection[str], name: str) -> bool:
         """Add a module with the packages above it. Returns whether there is any."""
         parts = name.split(".")
         stems = ["/".join([root, *parts[: count + 1]]) for root in roots for count in range(len(parts))]
-        paths = [absolute_path(stem + end) for stem in stems for end in _MODULE_ENDS if is_file(stem + end)]
+        paths = [absolute_path(stem + end) for stem in stems for end in MODULE_ENDS if is_file(stem + end)]
         for path in paths:
             self._add_code(path, is_module=True)
         return bool(paths)

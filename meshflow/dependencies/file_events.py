@@ -382,7 +382,7 @@ def _record_command(recording: Recording, words: Sequence[str], folder: str, env
             elif states.is_in_project:  # Another project may have a file that the program has looked for in vain.
                 recording.events += _current_folder(INCIDENTAL)
             recording.conditions.append((is_used, current[0]))
-    if referenced.imports_anything and not recording.has_known_modules:
+    if referenced.has_dynamic_module or (referenced.imports_anything and not recording.has_known_modules):
         recording.events.extend(modules.snapshot_modules(CodeVersion.active()))
 
 

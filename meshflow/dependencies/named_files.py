@@ -115,8 +115,14 @@ class NamedFiles:
     """The free places in `PATH` where a new program would be found before one that it starts."""
     packages: dict[tuple[str, str], None] = field(default_factory=dict)
     """Each Python with a package that it imports."""
+    outside_imports: dict[tuple[str, str], None] = field(default_factory=dict)
+    """Each Python with a module that it finds neither beside its scripts nor through `PYTHONPATH`."""
+    replaces_module_path: bool = False
+    """Whether a Python may not get the `PYTHONPATH` with which the command starts."""
     imports_anything: bool = False
     """Whether it starts a Python of which nobody can tell which modules it imports."""
+    has_dynamic_module: bool = False
+    """Whether the cause is a module that it imports from the snapshot, which the reader of scripts does not see."""
     has_unnamed_files: bool = False
     """Whether a program may read or write files in its working directory that the command does not name."""
 

@@ -34,6 +34,7 @@ from meshflow.dependencies.environment import is_of_host, variable_dependency
 from meshflow.dependencies.literals import packages_in, with_imported
 from meshflow.dependencies.model_readers import watch_model_readers
 from meshflow.dependencies.modules import REFERENCE, ModuleTracker
+from meshflow.dependencies.notebook_cells import Cell
 from meshflow.dependencies.paths import CodeVersion, encode_record, simple_join, stream_dependency
 from meshflow.dependencies.recording import REFERENCED, Recording
 from meshflow.dependencies.task_code import NO_CODE, NamedPaths, TaskCode
@@ -557,7 +558,7 @@ class Observer:
     def record_notebook(self, cells: Iterable[tuple[str, object]], folder: str) -> None:
         """A kernel is about to run these cells in a folder."""
         if not self.is_tracing:
-            self.record_command([sys.executable, "-", *(text for text, _ in cells)], folder, os.environ)
+            self.record_command([sys.executable, "-", *(Cell(text) for text, _ in cells)], folder, os.environ)
 
     def record_scripts(self, scripts: Mapping[str, Dependency], *, are_all: bool = False) -> None:
         """The task uses submitted scripts in place of the files at these paths. `are_all`: its programs import no

@@ -4,17 +4,16 @@ The reader may name too many files, because a needless dependency does little ha
 sent with the run and copied for a step, so only code counts.
 """
 
-import json
 import os
 import re
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import pairwise
 
 from meshflow.dependencies import states
 from meshflow.dependencies.commands import SHELLS, _Reader
 from meshflow.dependencies.named_files import SCRIPTS, WORD, NamedFiles, is_file, read_text
+from meshflow.dependencies.notebook_cells import cells_of, python_in
 from meshflow.interpreter import outline as python
 from meshflow.sources import importer
 from meshflow.sources.project import key_in
@@ -169,14 +168,13 @@ class ScriptReader(_Reader):
 
     def _add_notebook(self, path: str) -> None:
         self._add_roots([self._folder, os.path.dirname(path)])
-        with suppress(OSError, ValueError, LookupError, TypeError), open(path, "rb") as file:
-            for text in ["".join(each["source"]) for each in json.load(file)["cells"] if each["cell_type"] == "code"]:
-                for _, line in _MAGIC.findall(text):
-                    self.add_shell(line)
-                source = python.of_text(text)
-                source = source if source.is_understood else python.of_text(_MAGIC.sub(r"\1pass", text))
-                self._add_notebook_roots(source, os.path.dirname(path))
-                self._add_source(source, "")
+        for text in cells_of(path):
+            for _, line in _MAGIC.findall(text):
+                self.add_shell(line)
+            source = python_in(text)
+            self._add_notebook_roots(source, os.path.dirname(path))
+            self._add_source(source, "")
+            self._add_imports_of_cell(text)
 
     def _add_notebook_roots(self, source: python.Outline, folder: str) -> None:
         """Jupyter starts a kernel in the folder of its notebook."""

@@ -43,6 +43,10 @@ class Distribution(NamedTuple):
         """The paths of the files that `importlib.metadata` reads, which need not all exist."""
         return [os.path.join(self.folder, name) for name in _FILES]
 
+    def provides(self, top: str) -> bool:
+        """Whether its metadata shows that it has this top-level module."""
+        return top.lower() == self.name or top in _read_text(os.path.join(self.folder, "top_level.txt")).split()
+
     def plugins(self) -> list[str]:
         """The modules of its entry points, except those of commands."""
         groups = _GROUP.findall(_read_text(os.path.join(self.folder, "entry_points.txt")))
@@ -54,6 +58,11 @@ def installed() -> Iterator[Distribution]:
     for entry in sys.path:
         with suppress(OSError):
             yield from _in_folder(os.path.abspath(entry), stamp(entry or ".")[1])
+
+
+def in_unpacked_snapshot(roots: Sequence[str]) -> list[Distribution]:
+    """The distributions whose metadata is in these folders, which never change."""
+    return [each for root in roots if os.path.isdir(root) for each in _in_folder(root, 0)]
 
 
 def version_of(package: str, folders: Sequence[str]) -> str:

@@ -98,6 +98,8 @@ class ActiveSnapshot:
         self.code: Sequence[object] = ()
         """Functions and classes of the running task."""
         self.roots = [f"{folder}/{number}" for number in range(len(origin.roots))]
+        self.command_roots: Sequence[str] = ()
+        """Those from which the commands of the running attempt import (`tasks/script_launch.py`)."""
         self._finder = _Finder(self)
         self._before = sys.modules.get(origin.script)
         self._script = ScriptModule(self) if origin.script else None
@@ -125,11 +127,15 @@ class ActiveSnapshot:
         self.update_module_path()
 
     def with_local_paths(self, variables: Mapping[str, str]) -> dict[str, str]:
-        """The new values of those among these variables that lack the folders of the environment's local packages."""
+        """The new values of those among these variables that lack the folders of the environment's local packages, or
+        the `command_roots`."""
         changed = {}
         for name, folders in _local_paths(misfit.profile, self.folder, self.origin.roots).items():
             if folders not in (text := variables.get(name, "")):
                 changed[name] = f"{folders}{os.pathsep}{text}" if text else folders
+        if self.command_roots:
+            own = changed.get("PYTHONPATH") or variables.get("PYTHONPATH", "")
+            changed["PYTHONPATH"] = os.pathsep.join(filter(None, (own, *self.command_roots)))
         return changed
 
     def update_module_path(self) -> None:
