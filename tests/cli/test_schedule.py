@@ -50,7 +50,7 @@ def test_schedule_add_prints_id_and_next_run_time(run: Run, mesh: FakeMesh) -> N
 
 
 def test_schedule_list_shows_next_time_and_last_run(run: Run, mesh: FakeMesh) -> None:
-    assert "there is no schedule" in run("schedule", "list").stderr
+    assert "there are no schedules" in run("schedule", "list").stderr
     id_ = add(run)
     (record,) = kept(mesh)
     at = record.epoch + 60

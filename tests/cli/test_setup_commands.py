@@ -60,7 +60,7 @@ def test_default_config_is_printed_or_written(run: Run) -> None:
 def test_config_default_warns_about_shadowed_lightflow_cfg(run: Run) -> None:
     Path("lab").mkdir()
     Path("lab/lightflow.cfg").write_text("workflows: []")
-    assert "lab/lightflow.cfg is not read any more" in run("config", "default", "lab").stderr
+    assert "lab/lightflow.cfg is no longer read" in run("config", "default", "lab").stderr
     assert run("config", "default", "lab", "--yes").stderr == ""
     assert run("config", "default", "lab/lightflow.cfg", "--yes").stderr == ""
 

@@ -391,5 +391,5 @@ def test_pickling_function_that_captures_client_raises_with_hint(client: Client)
     def nested() -> object:
         return client.runs()
 
-    with pytest.raises(PickleFailed, match=r"nested uses 'client': TypeError: a client .* make one there: meshflow"):
+    with pytest.raises(PickleFailed, match=r"nested uses 'client': TypeError: a client .* create one there: meshflow"):
         dump_function(nested)

@@ -735,7 +735,7 @@ def test_it_names_the_variables_that_the_node_had_not(calm: RealMesh, monkeypatc
     monkeypatch.setitem(calm.environment, "CALIBRATION", "/data/cal")
     code, output = typing(calm, "", "debug", run.id)
     assert (code, "other values here than on its node: CALIBRATION" in output) == (0, True), output
-    assert "it has failed in the run with the same code" in output
+    assert "the same code failed in the run" in output
 
 
 def test_a_call_of_map_durable_is_found_by_its_error_or_its_number(calm: RealMesh) -> None:

@@ -129,7 +129,7 @@ def served(mesh: RealMesh, **settings: str) -> Iterator[tuple[str, str]]:
         command, env=mesh.environment | variables, stdin=subprocess.PIPE, stderr=subprocess.PIPE, text=True
     ) as page:
         printed = "".join(page.stderr.readline() for _ in range(3))
-        yield printed, re.search(r"finds it at (\S+)", printed)[1]
+        yield printed, re.search(r"point the proxy to (\S+)", printed)[1]
 
 
 @pytest.mark.system
