@@ -29,7 +29,7 @@ class FolderIdentity(Struct, tag=163):
     device: int = 0
     inode: int = 0
     changed_ns: int = 0
-    """The last change of the folder. For one that a client serves, the time of the token."""
+    """The last change of the folder. With a marker, the time of the token."""
     is_local: bool = True
     """Whether the folder is on a disk of `host`, and not on a network disk."""
     is_empty: bool = False

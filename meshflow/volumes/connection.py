@@ -355,7 +355,7 @@ class Connection:
             close_filesystem(self._fs)
         return VolumeFailed(
             f"volume {self._volume.name!r} ({self._volume.url}) cannot be {action}: {type(exc).__name__}: {exc}; "
-            "see that it is there, has room, and lets this node in"
+            "check that it exists, has room, and gives this node access"
         )
 
 

@@ -41,7 +41,7 @@ def validate_key(key: object) -> str:
         raise BadKey(f"a file is named {key!r:.80}, but must have a text that is not empty")
     if _is_roundabout(key) or "\0" in key:
         raise BadKey(
-            f"a file cannot be named {key!r:.200}: write its path from the top of the volume on, as in 'docs/a.txt', "
+            f"a file cannot be named {key!r:.200}: write its path relative to the volume's root, as in 'docs/a.txt', "
             "without '.' and '..'"
         )
     if key.partition("/")[0] == RESERVED:

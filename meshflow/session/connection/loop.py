@@ -777,9 +777,7 @@ class ClientLoop:
         """Warn the program once that its calls cannot run, with the reason."""
         if self._unanswered_count == _WARN_AFTER:
             problems = [self._explain(problem) for problem in self._problems.drain()[-1:]]
-            _LOG.warning(
-                "%s", "; ".join(map(str, ["the program waits for the mesh, of which no node answers", *problems]))
-            )
+            _LOG.warning("%s", "; ".join(map(str, ["waiting for the mesh, because no node answers", *problems])))
             for problem in problems:
                 if isinstance(problem, WrongKey):
                     self._fail_waiters(problem)
