@@ -57,7 +57,7 @@ def test_each_file_gets_one_run_despite_kills_a_full_stop_and_gc(mesh: RealMesh,
     mesh.await_ready()
     script = mesh.write("reduce.py", REDUCE)
     added = mesh.cli("schedule", "watch", f"{raw}/scan $scan.txt", str(script), f"folder={raw}", "--quiet-for", "0.5")
-    assert "already: 1" in added.stderr
+    assert "already exist: 1" in added.stderr
     script.unlink()
     step = max(count // 10, 3)
     for first in range(0, count - 2, step):
