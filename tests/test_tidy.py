@@ -124,6 +124,7 @@ THIRD_PARTY: dict[str, tuple[str, ...]] = {
     "threadpoolctl": ("joblib_backend.py", "processes/runner/grant.py"),
     "dask": ("dask_get.py", "client/dask_graph.py"),
     "pytest": ("pytest_plugin.py",),
+    "jupyter_core": ("notebooks/kernel_python.py",),
     "nbclient": ("notebooks/kernel_session.py",),
     "nbformat": ("notebooks/kernel_session.py",),
     "starlette": ("web/",),

@@ -18,7 +18,7 @@ from meshflow.models.task_data import MultiTaskData
 from meshflow.passwords import HIDDEN, is_secret_name
 from meshflow.system.bash_syntax import shell_for
 from meshflow.tasks.bash_task import BashTask
-from meshflow.tasks.command_step import Command, Launch
+from meshflow.tasks.command_step import Command
 from meshflow.tasks.local_staging import LocalStaging
 from meshflow.tasks.shell_task import ShellTask
 
@@ -62,7 +62,7 @@ def prepare_commands(
         for template, values in task._with_values(data, store, files)
     ]
     commands = task.commands(data, store, files)
-    launch = stack.enter_context(task._launching(commands)) if task._scripts else Launch(commands)
+    launch = stack.enter_context(task._launch(commands))
     commands = [*launch.commands]
     staged = stage(data).prepare(store, files, launch.scripts) if task.has_files else launch.folder
     if isinstance(task, ShellTask):

@@ -30,8 +30,7 @@ from meshflow.system.memory_file import MemoryFile
 from meshflow.tasks.asked_rows import is_asked
 from meshflow.tasks.function_task import DecoratedTask
 from meshflow.tasks.mapping import Mappable
-from meshflow.tasks.step_call import CallableStep
-from meshflow.tasks.step_type import is_step
+from meshflow.tasks.step_type import is_callable_step, is_step
 from meshflow.tasks.temporary_files import lacking, made_by
 
 MUST_RUN = AttemptEnd(State.QUEUED, Outcome(Cause.DECLINED), b"", None, temporary=Temporary())
@@ -107,7 +106,7 @@ def bind_inputs(attempt: TaskAttempt, host: Host) -> MultiTaskData:
         data = input_of(job, attempt.name, host.files, host.passed)
     if job.called and job.inputs and host.is_recorded and task._job_role != "builtin":
         attempt.input_digest = _input_digest(attempt, data)
-    return task.bind_inputs(data) if isinstance(task, CallableStep) else data
+    return task.bind_inputs(data) if is_callable_step(task) else data
 
 
 def _split(attempt: TaskAttempt, host: Host) -> AttemptEnd:
@@ -177,7 +176,7 @@ def _save(attempt: TaskAttempt, host: Host, ended: AttemptEnd, earlier: EarlierR
         earlier.save(ended)
     if attempt.input_digest:
         ended = _with_digest(attempt, ended)
-    return with_temporary(attempt, ended) if isinstance(attempt.task, CallableStep) else ended
+    return with_temporary(attempt, ended) if is_callable_step(attempt.task) else ended
 
 
 def with_temporary(attempt: TaskAttempt, ended: AttemptEnd) -> AttemptEnd:

@@ -17,7 +17,7 @@ from meshflow.client.dependency_check import Inspector
 from meshflow.client.other_retries import check_at_most_once, notice_of, other_retries
 from meshflow.client.reloading import CannotReload, Reloader, flow_tasks, spec_of
 from meshflow.core.retry.changes import DOWNSTREAM, Revision
-from meshflow.core.retry.retry import Plan, Rerun, Retry, restart_advice
+from meshflow.core.retry.retry import Plan, Rerun, Retry, require_end, restart_advice
 from meshflow.dependencies.paths import CodeVersion
 from meshflow.errors import NotRetryable, UsageError, WorkflowError
 from meshflow.ids import RunId, flow_run_id, new_run_id
@@ -78,6 +78,7 @@ class PlannedRetry:
         """The current workflow; None: the code of the old run is used."""
         if same_code and arguments:
             raise NotRetryable("arguments can be changed only together with the code; leave out --same-code")
+        perform_steps(client.mesh, require_end(old))  # A reload marks the project folder as used by a later run.
         reloader = Reloader(client, old, self._run)
         revision = None if same_code else self._reload(reloader, old, arguments or {})
         self._old_run, self._doubts = old.run, (*reloader.file_notes, *reloader.doubts)

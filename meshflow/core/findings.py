@@ -214,6 +214,9 @@ def _connections(sites: Sequence[Site]) -> Iterator[Finding]:
             explained |= ends | {(target, source) for source, target in ends}
     for target in sites:
         failed = [(each, site) for site in sites for each in site.failures if each.target == target.id]
+        if not failed and _is_dead(target):  # Nobody tries the port of a node behind a tunnel or a gateway.
+            remedy = f"start it again, or check the connection to {target.host}"
+            yield Finding("dead_node", f"{target.name} does not answer, and the mesh takes it for dead", remedy)
         failed = [(each, site) for each, site in failed if (site.id, target.id) not in explained]
         # If the node's own port fails too, the cause is most likely the same.
         blocked = [site.id for each, site in failed if each.port is Port.NODE]
@@ -231,6 +234,10 @@ def _connections(sites: Sequence[Site]) -> Iterator[Finding]:
         for pairs in _grouped(((each.port, each.cause), (each, site)) for each, site in failed).values():
             address = pairs[0][1].chosen.get(target.id, target.address)
             yield _failed_connection(target, _plain(address), pairs[0][0], _names(site for _, site in pairs))
+
+
+def _is_dead(site: Site) -> bool:
+    return site.member is not None and site.member.status is Status.DEAD and not site.version
 
 
 def _missing_routes(sites: Sequence[Site], pairs: set[tuple[str, str]]) -> Iterator[Finding]:
@@ -251,9 +258,8 @@ def _lone_failures(sites: Sequence[Site], unrouted: set[tuple[str, str]]) -> dic
     failed = _grouped((each.target, (site, each)) for site in sites if site.host for each in site.failures)
     found = []
     for target in sites:
-        is_dead = target.member and target.member.status is Status.DEAD and not target.version
         hosts = {source.host for source, _ in failed.get(target.id, ())}
-        if len(hosts) != 1 or target.host in hosts or is_dead or is_loopback(target.address):
+        if len(hosts) != 1 or target.host in hosts or _is_dead(target) or is_loopback(target.address):
             continue
         for source, each in failed[target.id]:
             if each.cause in (Cause.CLOSED, Cause.SILENT) and (source.id, target.id) not in unrouted:
@@ -340,7 +346,7 @@ def _failed_connection(target: Site, address: str, failure: Failure, sources: st
     if target.facts and not target.facts.has_address:
         return Finding("wrong_address", f"{text}, which is no address of {host}", other_address)
     remedy = f"open TCP port {port} of {host} for the hosts of the mesh, and keep it with --bind {kept}"
-    if member.status is Status.DEAD and not target.version:
+    if _is_dead(target):
         return Finding("dead_node", f"{text}, and the mesh takes it for dead", f"start it again; if it runs, {remedy}")
     return Finding("port_closed", text, remedy)
 

@@ -11,20 +11,28 @@ import os
 import re
 import sys
 import time
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cache, lru_cache
 from importlib.machinery import EXTENSION_SUFFIXES
-from itertools import dropwhile, pairwise
+from itertools import dropwhile, islice, pairwise
 from typing import NamedTuple
 
 from meshflow.dependencies import states
-from meshflow.dependencies.editable_installs import MODULE_ENDS, EditableInstalls, modules_in_package, submitted_root
-from meshflow.dependencies.named_files import SCRIPTS, WORD, NamedFiles, is_file, read_text
-from meshflow.dependencies.notebook_cells import Cell, cells_of, imports_in
-from meshflow.dependencies.paths import WORKING_FOLDER, CodeVersion, absolute_path, dependency_name
+from meshflow.dependencies.editable_installs import (
+    MODULE_ENDS,
+    EditableInstalls,
+    data_in_package,
+    modules_in_package,
+    submitted_root,
+)
+from meshflow.dependencies.launchers import LAUNCHERS, entered_prefixes
+from meshflow.dependencies.named_files import CONFIGURATIONS, SCRIPTS, WORD, NamedFiles, is_file, read_text
+from meshflow.dependencies.notebook_cells import Cell, cells_of, commands_in, imports_in
+from meshflow.dependencies.package_mentions import IMPORTING_CALLS, modules_in, modules_of_console_scripts, own_packages
+from meshflow.dependencies.paths import WORKING_FOLDER, CodeVersion, absolute_path, dependency_name, module_roots
 from meshflow.interpreter import outline as python
 from meshflow.sources import importer
-from meshflow.sources.source_files import possible_imports, top_of
+from meshflow.sources.source_files import ALWAYS_INSTALLED, possible_imports, top_of
 from meshflow.system.shell_braces import expand_braces
 from meshflow.system.shell_syntax import COMMAND_OPTION, HOLE, Argument, Call, ShellText, Values, expand, outline
 
@@ -71,6 +79,11 @@ _PERL_USE = re.compile(r"\b(?:use|require) +([^;]{1,200});")
 _BELOW_SCRIPT = re.compile(r"""(?:[)}`]|\$[\w:]+)"?/([\w./-]+)""")
 """A path that follows the folder of a script."""
 
+_TEST_RUNNERS = frozenset(("pytest", "unittest"))
+_TEST_FOLDERS = ("tests", "test")
+_TEST_FILE = re.compile(r"(?:test.*|.*_test|conftest)\.py")
+_MAX_TEST_ENTRIES = 2000
+_STARTING = ("subprocess", "system", "popen")
 _IGNORES_ENVIRONMENT = re.compile(r"-[A-Za-z]*[IE][A-Za-z]*")
 _MAX_SCRIPTS = 200
 _MAX_CASE_PATTERN = 3
@@ -91,8 +104,25 @@ def parse_command(arguments: Sequence[str], folder: str, environment: Mapping[st
             reader.add_shell(text)
         case _:
             reader.add_call([Argument(each) for each in arguments])
+    reader.add_mentioned_packages()
     reader.add_editable_modules()
     reader.found.add_related()
+    return reader.found
+
+
+def parse_imports(commands: Iterable[str | Sequence[str]], folder: str, environment: Mapping[str, str]) -> NamedFiles:
+    """Finds the `outside_imports` of texts for the shell or lists of arguments, without those of editable modules."""
+    reader = _Reader(folder, environment)
+    reader.add_commands(commands)
+    reader.add_mentioned_packages()
+    return reader.found
+
+
+def editable_modules_of(imports: Iterable[tuple[str, str]]) -> NamedFiles:
+    """The editable modules to which these `outside_imports` lead, and their own imports."""
+    reader = _Reader("/", {})
+    reader.found.outside_imports = dict.fromkeys(imports)
+    reader.add_editable_modules()
     return reader.found
 
 
@@ -177,12 +207,27 @@ class _Reader:
         """The one that is being read; empty: the command itself."""
         self._python = ""
         """The last one that was started."""
+        self._entered_python = ""
+        """That of an environment that the command has entered."""
+        self._mentioning: list[str] = []
+        """Texts that may name a package without importing it (`package_mentions.py`)."""
+        self._parsed: set[str] = set()
+        """The arguments whose imports are known."""
+        self._may_import_any = False
         self._is_kernel = False
+        self._packages_with_data: set[str] = set()
         self._roots: dict[str, None] = {}
         """The folders of the user from which it imports."""
         self._add_roots(environment.get("PYTHONPATH", "").split(":"))
 
     # --- the shell ---
+
+    def add_commands(self, commands: Iterable[str | Sequence[str]]) -> None:
+        for command in commands:
+            if isinstance(command, str):
+                self.add_shell(command)
+            else:
+                self.add_call([*map(Argument, command)])
 
     def add_call(self, arguments: Sequence[Argument]) -> None:
         self._add_assignments([each.text for each in arguments])
@@ -193,6 +238,8 @@ class _Reader:
             self._enter(rest[0])
         if name == "tar" and "-C" in rest[:-1]:
             self._enter(rest[rest.index("-C") + 1])
+        if name in LAUNCHERS:
+            self._enter_environment(started)
         if name in REMOVING:
             self._add_removed([*dropwhile(_is_prefix, arguments)][1:])
         if program in _NON_READING:
@@ -208,10 +255,39 @@ class _Reader:
             self._add_program(program)
             if "/" in program and program not in self.found.code:  # The command may be about to make it.
                 self._add_path(program)
+        if rest[:1] == ["-m"] or name in _TEST_RUNNERS or name in LAUNCHERS:
+            self._add_run_modules(program, rest)
         text = self._add_interpreted(started)
         for argument in arguments:
             if argument.text is not text and argument.text is not program:
                 self._add_argument(argument)
+        self._mentioning += [word for word in started if word is not text and word not in self._parsed]
+
+    def _add_run_modules(self, program: str, arguments: Sequence[str]) -> None:
+        """Add what `$PYTHON -m pkg` and `python -m cProfile -m pkg` run, and what the tests of a test runner import."""
+        name = os.path.basename(program)
+        modules = [module for option, module in pairwise(arguments) if option == "-m"]
+        is_python = bool(_PYTHON.fullmatch(name))
+        unread = modules[1:] if is_python else modules  # `_add_python` reads the first one.
+        for module in unread if is_python or not self._find(program).is_binary else ():
+            self._add_module(f"{module}.__main__")
+        if not _TEST_RUNNERS.isdisjoint([name, *arguments]):
+            for path in self._test_files(arguments):
+                self._add_imports(python.of_file(path), os.path.dirname(path))
+
+    def _enter_environment(self, words: Sequence[str]) -> None:
+        prefixes = entered_prefixes(words, self._environment)
+        if prefixes is not None:
+            paths = (path for prefix in prefixes for path in self.found.files(f"{prefix}/bin/python"))
+            self._entered_python = next(paths, "")
+            self.found.has_unknown_python |= not self._entered_python
+
+    def _test_files(self, arguments: Sequence[str]) -> list[str]:
+        entries = [entry for folder in self.found.folders for entry in states.entries_of(folder)]
+        for word in dict.fromkeys([*_TEST_FOLDERS, *arguments]):
+            for folder in filter(is_own, self.found.resolve(word)):
+                entries += islice(states.walk(folder), _MAX_TEST_ENTRIES)
+        return [entry.path for entry in entries if _TEST_FILE.fullmatch(entry.name)][:_MAX_SCRIPTS]
 
     def _add_removed(self, arguments: Sequence[Argument]) -> None:
         """Computed names are left out, because they mostly mean temporary files."""
@@ -262,6 +338,7 @@ class _Reader:
     def _add_shell_call(self, call: Call, values: Values) -> None:
         others = [each for word in call.others for each in expand(word, values, self._environment)]
         self._add_assignments([each.text for each in others])
+        self._mentioning += [each.text for each in others]
         for operator, word in call.redirections:
             targets = expand(word, values, self._environment)
             if ">>" in operator:
@@ -286,6 +363,7 @@ class _Reader:
         for path in [program.path] if program.is_binary else self.found.files(program.path):
             if _PYTHON.fullmatch(path.rpartition("/")[2]):
                 self._python = path
+                self._entered_python = "" if "/" in word else self._entered_python
             if not self._script or is_own(self._script):
                 self.found.programs[path] = None
             if program.is_binary:
@@ -372,6 +450,7 @@ class _Reader:
             self._add_roots([self._folder, os.path.dirname(path)])
             for cell in cells_of(path):
                 self._add_imports_of_cell(cell)
+                self._add_commands_of_cell(cell)
         text = read_text(path) if len(self.found.code) <= _MAX_SCRIPTS else ""
         first_line = text.partition("\n")[0] if text.startswith("#!") else ""
         is_python = is_python or is_module or path.endswith(".py") or "python" in first_line
@@ -383,12 +462,14 @@ class _Reader:
         if is_python:
             if not is_module:
                 self._add_roots(folders)
-            self._add_python_file(path, first_line)
+            self._add_python_file(path, first_line, is_module=is_module)
         elif path.endswith((".pl", ".pm")) or "perl" in first_line:
             self._add_scripts(*self._perl_modules(text))
             self._add_words(text)
+            self._mentioning.append(text)
         elif path.endswith(SCRIPTS[2:]):
             self._add_words(text)
+            self._mentioning += [] if path.endswith(".ipynb") else [text]
         else:
             self.add_shell(text)
         self._script, self.found.folders = outer, outer_folders
@@ -414,6 +495,7 @@ class _Reader:
         self.found.replaces_module_path |= any(map(_IGNORES_ENVIRONMENT.fullmatch, options))
         if option in ("c", "m") or first == "-":
             self._add_roots([*self.found.folders])
+        self._parsed.update([first] if option else rest if first == "-" else [])
         if option == "m":
             self._add_module(f"{first}.__main__")
         elif option == "c":
@@ -423,10 +505,12 @@ class _Reader:
                 self._is_kernel |= isinstance(cell, Cell)
                 self._add_source(python.of_text(cell), "")
                 self._add_imports_of_cell(cell)
+                if isinstance(cell, Cell):
+                    self._add_commands_of_cell(cell)
         if "$_" in first or not (option or self._add_scripts(first, is_python=True)):
             self.found.imports_anything = True
 
-    def _add_python_file(self, path: str, first_line: str) -> None:
+    def _add_python_file(self, path: str, first_line: str, *, is_module: bool) -> None:
         named = [word for word in first_line[2:].split() if _PYTHON.fullmatch(os.path.basename(word))]
         if named and path in self.found.programs:
             self._python = self._find(named[0]).path
@@ -434,7 +518,10 @@ class _Reader:
         if is_unread:
             self._add_all_modules()
         else:
-            self._add_source(python.of_file(path), os.path.dirname(path))
+            source = python.of_file(path)
+            self._add_source(source, os.path.dirname(path))
+            if not is_module:  # A module names its package mostly for its logger or its version.
+                self._mentioning += _texts_in(source)
         if importer.active is not None and path.startswith(f"{importer.active.folder}/"):
             self.found.has_dynamic_module |= is_unread or python.of_file(path).is_dynamic
 
@@ -449,6 +536,9 @@ class _Reader:
         for option, module in pairwise(WORD.findall(" ".join(texts))):
             if option == "-m":
                 self._add_module(f"{module}.__main__")
+        if source.mentions(*_STARTING) or not folder:
+            self._mentioning += texts if source.is_understood else []
+        self._may_import_any |= source.mentions(*IMPORTING_CALLS)
         if source.is_dynamic and self._python:
             names = [name for name in possible_imports(source) if top_of(name)]
             self.found.outside_imports.update(((self._python, name), None) for name in names)
@@ -458,6 +548,24 @@ class _Reader:
     def _add_imports_of_cell(self, cell: str) -> None:
         for source in imports_in(cell):
             self._add_imports(source, "")
+
+    def _add_commands_of_cell(self, cell: str) -> None:
+        """Only their code counts, because the cell may put any value into their other words."""
+        if commands := commands_in(cell):
+            reader = _Reader(self._folder, self._environment)
+            reader.found.code |= self.found.code  # A notebook may name itself.
+            reader.add_commands(commands)
+            reader.add_mentioned_packages()
+            self.found.outside_imports |= reader.found.outside_imports
+            self.found.code |= dict.fromkeys(filter(is_own, reader.found.code))
+            for package in reader._packages_with_data:
+                self._add_package_data(package)
+
+    def _add_package_data(self, package: str) -> None:
+        """A package may read any of its files."""
+        if package not in self._packages_with_data:
+            self._packages_with_data.add(package)
+            self.found.paths |= dict.fromkeys(data_in_package(package))
 
     def _add_imports(self, source: python.Outline, folder: str) -> None:
         for name in source.imported():
@@ -472,29 +580,58 @@ class _Reader:
         top = name.partition(".")[0]
         if top in _OF_PACKAGES:
             self._add_path(_OF_PACKAGES[top])
+        for root in module_roots() if self._is_kernel else ():  # It prefers these to the files in its folder.
+            self._add_package_data(f"{root}/{top}")
         if self._add_module_in([*self._roots], name) or top in sys.stdlib_module_names or top == "meshflow":
             return
-        if self._python:
-            self.found.outside_imports[self._python, name] = None
-        if not self._add_module_in(CodeVersion.active().roots, name) and self._python:
+        if program := self._likely_python():
+            self.found.outside_imports[program, name] = None
+        if not self._add_module_in(module_roots(), name) and self._python:
             self.found.packages[self._python, top] = None
+
+    def _likely_python(self) -> str:
+        """The one in `PATH` stands in for a Python whose name is computed, as in a Makefile."""
+        paths = (self._find(name).path for name in ("python", "python3"))
+        return self._entered_python or self._python or next((path for path in paths if path[0] == "/"), "")
+
+    def add_mentioned_packages(self) -> None:
+        """Add the editable packages that the command may use without an import statement."""
+        program = self._likely_python()
+        tops = own_packages(program) if program else set()
+        if not tops:
+            return
+        settings = [path for path in self.found.paths if path.endswith(CONFIGURATIONS) and is_own(path)]
+        texts = [*self._mentioning, *map(read_text, settings[:_MAX_SCRIPTS])]
+        words = {word for text in texts for word in WORD.findall(text)}
+        for name in modules_of_console_scripts(program, words):
+            if top_of(name) in tops:
+                self._add_module(name)
+        if not self._may_import_any and not self.found.imports_anything:
+            tops.intersection_update(map(top_of, words))
+        for top in sorted(tops):
+            folders = [f"{root}/{top}" for root in (*self._roots, *module_roots())]
+            for name in modules_in(top, folders + EditableInstalls(program).places_of(top)):
+                self._add_module(name)
 
     def add_editable_modules(self) -> None:
         """Add the modules that are read in place, unless the snapshot has the same. They come last, so that a large
         package does not use up the limit for scripts."""
         if not self.found.outside_imports:
             return
+        self._entered_python = ""
         installs_of = cache(EditableInstalls)
         is_as_submitted = cache(EditableInstalls.is_as_submitted)
         modules_of = cache(modules_in_package)
         done: dict[tuple[str, str], None] = {}
         while waiting := [each for each in self.found.outside_imports if each not in done]:
             done |= dict.fromkeys(waiting)
-            for program, name in waiting:
+            for program, name in [each for each in waiting if top_of(each[1]) not in ALWAYS_INSTALLED]:
                 self._python = program
                 installs = installs_of(program)
                 paths = installs.files_of(name)
                 top = top_of(name)
+                for package in installs.places_of(top) if paths else ():
+                    self._add_package_data(package)
                 if not paths or (submitted_root(top) if self._is_kernel else is_as_submitted(installs, top)):
                     continue
                 for path in paths:
@@ -508,6 +645,9 @@ class _Reader:
         parts = name.split(".")
         stems = ["/".join([root, *parts[: count + 1]]) for root in roots for count in range(len(parts))]
         paths = [absolute_path(stem + end) for stem in stems for end in MODULE_ENDS if is_file(stem + end)]
+        if paths and importer.active is not None:
+            for root in [root for root in roots if os.path.dirname(root) == importer.active.folder]:
+                self._add_package_data(f"{root}/{parts[0]}")
         for path in paths:
             self._add_code(path, is_module=True)
         return bool(paths)

@@ -20,13 +20,24 @@ from typing import Any
 
 from meshflow.dependencies import commands, frames, modules, states
 from meshflow.dependencies.deferred_paths import PathsByFolder, possibly_existing
+from meshflow.dependencies.editable_installs import is_version_of_other_host
 from meshflow.dependencies.named_files import CONFIGURATIONS, MAKEFILES, SCRIPTS, SETTINGS, WORD, NamedFiles
-from meshflow.dependencies.paths import WORKING_FOLDER, CodeVersion, absolute_path, dependency_name, possible_paths
+from meshflow.dependencies.notebook_cells import Cell
+from meshflow.dependencies.package_copies import copy_events, leaving_packages, note_hidden_releases
+from meshflow.dependencies.paths import (
+    WORKING_FOLDER,
+    CodeVersion,
+    absolute_path,
+    dependency_name,
+    module_roots,
+    possible_paths,
+)
 from meshflow.dependencies.recording import REFERENCED, Recording, ScriptUse
 from meshflow.dependencies.tracing import is_launcher, variables_of
 from meshflow.protocol import dependencies
 from meshflow.protocol.dependencies import INCIDENTAL, MEASURED, POSSIBLE, Dependency, Kind
 from meshflow.sources import importer
+from meshflow.sources.source_files import top_of
 from meshflow.system import lookup_watch
 from meshflow.system.shell_syntax import HOLE, ShellText
 
@@ -278,7 +289,12 @@ def on_command(
     listed = [arguments] if isinstance(arguments, str | bytes | PurePath) else list(arguments)
     words = [os.fsdecode(each) for each in (program or listed[0], *listed[1:])]
     if not (recording.is_traced and is_launcher(words)):
-        record_command(recording, words, os.fsdecode(folder or "."), variables_of(environment))
+        variables = variables_of(environment)
+        if environment is None and importer.active is not None:  # The importer sets it behind `os.environ`.
+            roots = importer.active.python_path
+        else:
+            roots = variables.get("PYTHONPATH", "")
+        record_command(recording, words, os.fsdecode(folder or "."), variables, roots)
 
 
 def is_of_task(frame: FrameType | None) -> bool:
@@ -351,13 +367,20 @@ def deferred_events(recording: Recording) -> list[Dependency]:
     return inherited.events
 
 
-def record_command(recording: Recording, words: Sequence[str], folder: str, environment: Any) -> None:
-    """The task runs this command in a folder."""
+def record_command(
+    recording: Recording, words: Sequence[str], folder: str, environment: Any, python_path: str | None = None
+) -> None:
+    """The task runs this command in a folder. `python_path` is its real `PYTHONPATH`, if the variables lack that."""
     with lookup_watch.unwatched():  # Each word of the command is tried as a path.
-        _record_command(recording, words, folder, environment)
+        referenced = _record_command(recording, words, folder, environment)
+        path = environment.get("PYTHONPATH", "") if python_path is None else python_path
+        if path and not any(isinstance(word, Cell) for word in words):  # See `notebooks/module_path.py`.
+            for root in [root for root in module_roots() if root in path.split(os.pathsep)]:
+                recording.events += copy_events(leaving_packages(referenced.code, root))
+                note_hidden_releases(referenced.outside_imports, root)
 
 
-def _record_command(recording: Recording, words: Sequence[str], folder: str, environment: Any) -> None:
+def _record_command(recording: Recording, words: Sequence[str], folder: str, environment: Any) -> NamedFiles:
     absolute = os.path.normpath(folder) if folder[:1] == "/" and "/.." not in folder else absolute_path(folder)
     referenced = commands.parse_command(words, absolute, environment)
     is_step = WORKING_FOLDER in absolute  # A step has got the files of its scripts as inputs.
@@ -368,6 +391,9 @@ def _record_command(recording: Recording, words: Sequence[str], folder: str, env
         _record_script_use(recording, referenced, use)
     recording.add_command(referenced, absolute)
     recording.add_versions(referenced, environment)
+    for python, top in {(python, top_of(name)) for python, name in referenced.outside_imports}:
+        if is_version_of_other_host(python, top):
+            recording.events.append(Dependency(Kind.UNKNOWN, f"it has used another host's installation of {top}"))
     if recording.is_traced and referenced.code:
         recording.events.append(Dependency(Kind.UNKNOWN, "a program that subprocess has not started is not traced"))
     if not os.path.isabs(folder) and (current := _current_folder()):
@@ -384,6 +410,7 @@ def _record_command(recording: Recording, words: Sequence[str], folder: str, env
             recording.conditions.append((is_used, current[0]))
     if referenced.has_dynamic_module or (referenced.imports_anything and not recording.has_known_modules):
         recording.events.extend(modules.snapshot_modules(CodeVersion.active()))
+    return referenced
 
 
 def _script_use(referenced: NamedFiles, words: Sequence[str], folder: str) -> ScriptUse | None:

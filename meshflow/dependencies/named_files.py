@@ -119,6 +119,8 @@ class NamedFiles:
     """Each Python with a module that it finds neither beside its scripts nor through `PYTHONPATH`."""
     replaces_module_path: bool = False
     """Whether a Python may not get the `PYTHONPATH` with which the command starts."""
+    has_unknown_python: bool = False
+    """Whether it enters an environment that was not found, so that `outside_imports` may name the wrong Python."""
     imports_anything: bool = False
     """Whether it starts a Python of which nobody can tell which modules it imports."""
     has_dynamic_module: bool = False

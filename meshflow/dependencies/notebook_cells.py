@@ -9,6 +9,8 @@ from meshflow.interpreter import outline as python
 _MAGIC = re.compile(r"^([ \t]*)(?:[\w, ]+= *)?(%+\w|!(?!=))(.*)", re.MULTILINE)
 _RUNS_STATEMENT = re.compile(r"%+(?:time|timeit|prun)(?: +-[nrplsTD] *\S+| +-\S+)* +(.*)")
 _IMPORTS_MODULE = re.compile(r"%(?:aimport|load_ext|reload_ext) +(.*)")
+_SHELL_LINE = re.compile(r"^[ \t]*(?:[\w, ]+= *)?(?:!+(?!=)|%(?:sx|system) )(.*)", re.MULTILINE)
+_SHELL_CELL = re.compile(r"\s*%%(?:bash|sh|script +(?:ba)?sh)\b.*\n")
 _IMPORT = re.compile(r"\bfrom +[\w.]+ +import +(?:\([^)]*\)|[\w, *]+)|^[ \t]*import +[\w., ]+", re.MULTILINE)
 
 
@@ -35,6 +37,13 @@ def imports_in(cell: str) -> list[python.Outline]:
     """Sources that together have the imports of a cell, even if the rest is not understood."""
     source = python_in(cell)
     return [source] if source.is_understood else [python.of_text(each.strip()) for each in _IMPORT.findall(source.text)]
+
+
+def commands_in(cell: str) -> list[str]:
+    """The texts that a cell gives to a shell."""
+    if magic := _SHELL_CELL.match(cell):
+        return [cell[magic.end() :]]
+    return [] if python.of_text(cell).is_understood else _SHELL_LINE.findall(cell)
 
 
 def _as_statement(magic: re.Match[str]) -> str:

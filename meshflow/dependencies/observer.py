@@ -35,7 +35,7 @@ from meshflow.dependencies.literals import packages_in, with_imported
 from meshflow.dependencies.model_readers import watch_model_readers
 from meshflow.dependencies.modules import REFERENCE, ModuleTracker
 from meshflow.dependencies.notebook_cells import Cell
-from meshflow.dependencies.paths import CodeVersion, encode_record, simple_join, stream_dependency
+from meshflow.dependencies.paths import CodeVersion, encode_record, module_roots, simple_join, stream_dependency
 from meshflow.dependencies.recording import REFERENCED, Recording
 from meshflow.dependencies.task_code import NO_CODE, NamedPaths, TaskCode
 from meshflow.dependencies.tracing import Trace, variables_of, wrap_popen
@@ -555,10 +555,15 @@ class Observer:
             recording.events.append(variable_dependency(name))
         shell_variables.note_read(name)
 
-    def record_notebook(self, cells: Iterable[tuple[str, object]], folder: str) -> None:
-        """A kernel is about to run these cells in a folder."""
-        if not self.is_tracing:
-            self.record_command([sys.executable, "-", *(Cell(text) for text, _ in cells)], folder, os.environ)
+    def record_notebook(self, cells: Iterable[tuple[str, object]], folder: str, python: str) -> None:
+        """A kernel with this Python is about to run these cells in a folder."""
+        if self.is_tracing:
+            return
+        variables: Mapping[str, str] = os.environ
+        if importer.active is not None and importer.active.command_roots:
+            with self.paused():
+                variables = {**variables, **importer.active.with_local_paths(variables)}
+        self.record_command([python, "-", *(Cell(text) for text, _ in cells)], folder, variables)
 
     def record_scripts(self, scripts: Mapping[str, Dependency], *, are_all: bool = False) -> None:
         """The task uses submitted scripts in place of the files at these paths. `are_all`: its programs import no
@@ -901,7 +906,7 @@ class Observer:
 
     def _record_module_paths(self, module: str) -> None:
         """The task depends on whether the snapshot has this module."""
-        for root in CodeVersion.active().roots:
+        for root in module_roots():
             for path in (f"{root}/{module.replace('.', '/')}{end}" for end in ("", ".py")):
                 self._current.add(Kind.EXISTS, path, states.kind_of(states.status_of(path)))
 

@@ -142,6 +142,11 @@ def module_at(name: str) -> str:
     return ".".join(each for each in (*folders.split("/"), file.partition(".")[0]) if each not in ("", "__init__"))
 
 
+def module_roots() -> Sequence[str]:
+    """The folders of the snapshot from which the tasks of this process import."""
+    return () if importer.active is None else importer.active.roots
+
+
 class CodeVersion(NamedTuple):
     """The current version of the code of a run."""
 

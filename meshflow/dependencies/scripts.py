@@ -17,7 +17,6 @@ from meshflow.dependencies.notebook_cells import cells_of, python_in
 from meshflow.interpreter import outline as python
 from meshflow.sources import importer
 from meshflow.sources.project import key_in
-from meshflow.system.shell_syntax import Argument
 
 SUFFIXES = (*SCRIPTS, ".Rmd", ".rmd", ".qmd", ".sed", ".jq", ".lua", ".zsh", ".gnuplot", ".groovy", ".ijm")
 
@@ -112,11 +111,7 @@ class ScriptReader(_Reader):
 
     def read(self, commands: Iterable[str | Sequence[str]]) -> set[str]:
         """The relative paths of the scripts that these texts for the shell, or lists of arguments, use."""
-        for command in commands:
-            if isinstance(command, str):
-                self.add_shell(command)
-            else:
-                self.add_call([*map(Argument, command)])
+        self.add_commands(commands)
         return self.keys_of(self.found.code)
 
     def keys_of(self, paths: Iterable[str]) -> set[str]:

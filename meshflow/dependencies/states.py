@@ -140,6 +140,10 @@ stand_ins: dict[str, str] = {}
 """The project for which each stand-in of this process stands (`processes/runner/stand_in.py`)."""
 is_in_project = False
 """Whether the running task has started in its project, or in a stand-in for it."""
+is_on_other_host = False
+"""Whether its project is of another host."""
+seen_project = ""
+"""The folder of its project; empty: this host does not see it."""
 unseen_names: frozenset[str] = frozenset()
 """The names at the top of the project, if the task has started in its node's folder because it cannot move."""
 

@@ -14,6 +14,7 @@ from contextlib import suppress
 from functools import cache, lru_cache
 
 from meshflow.dependencies import commands
+from meshflow.dependencies.editable_installs import EditableInstalls
 from meshflow.dependencies.paths import dependency_name
 from meshflow.hashes import blake2b
 from meshflow.interpreter.misfit import python_for_programs
@@ -29,8 +30,11 @@ from meshflow.protocol.dependencies import (
 )
 from meshflow.protocol.environment import COMMANDS_FOLDER
 from meshflow.sources.distributions import version_of
+from meshflow.sources.source_files import ALWAYS_INSTALLED
 
 _NODE_PATH = "$PATH"
+_EDITABLE = "editable"
+"""The version of such a package says nothing, and its files are dependencies."""
 _HEAD_BYTES = 128 * 1024
 """A program is known by its size and its beginning, where a compiled one has the id of its build."""
 
@@ -105,7 +109,10 @@ def _state(name: str, detail: str, node_path: str) -> str:
 
         return named_models.state_of(detail)
     if not detail.startswith(PROGRAM):
-        prefix = glob.escape(os.path.dirname(os.path.dirname(shutil.which(detail, path=node_path) or "")))
+        python = (shutil.which(detail, path=node_path) or "") if detail else python_for_programs()
+        if python and name not in ALWAYS_INSTALLED and EditableInstalls(python).imports(name):
+            return _EDITABLE
+        prefix = glob.escape(os.path.dirname(os.path.dirname(python)))
         return version_of(name, glob.glob(f"{prefix}/lib/python*/*-packages") if detail else sys.path)
     path = shutil.which(name, path=detail.removeprefix(PROGRAM).replace(_NODE_PATH, node_path, 1))
     with suppress(OSError), open(path or "", "rb") as file:

@@ -7,14 +7,16 @@ Invariant: if nothing has changed a module, its parts have the same digests with
 finds the calls of earlier versions.
 """
 
+import functools
 import sys
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from operator import attrgetter
 from types import FunctionType
 
 from meshflow.fingerprints.digest import (
     Describer,
+    _content,
     _Description,
     _file,
     _global_references,
@@ -24,7 +26,9 @@ from meshflow.fingerprints.digest import (
     _name,
     _Part,
 )
-from meshflow.pickling import user_modules
+from meshflow.fingerprints.plain_settings import is_plain_setting
+from meshflow.pickling import random_streams, user_modules
+from meshflow.sources.state.mutations import attributes
 
 
 class _LibraryClosure:
@@ -69,11 +73,58 @@ def _closure_digest(describer: Describer, outer: object, part: object) -> bytes:
     return describer._closure([part])[0] if own.parts else own.digest
 
 
+class SubmittedVariable:
+    """A variable or class of an imported module, with its digest at the submission. Each comparison reads it anew."""
+
+    def __init__(self, part: _Part | type, digest: bytes) -> None:
+        self._part = part
+        self._digest = digest
+        self._value = part.value if isinstance(part, _Part) else part
+        self.name = _setting_name(part)
+
+    def is_changed(self) -> bool:
+        """A random generator is not, because each task has its own stream."""
+        return not random_streams.is_generator(self._value) and self._current().digest != self._digest
+
+    def is_changed_setting(self) -> bool:
+        """Whether it has another small, plain value. A private variable that was None or empty may be a cache."""
+        if not is_plain_setting(self._value) or not self.is_changed():
+            return False
+        is_private = isinstance(self._part, _Part) and self._part.name.startswith("_")
+        unfilled: list[object] = [None, {}, [], set()] if is_private else []
+        return all(Describer()._describe(each).digest != self._digest for each in unfilled)
+
+    def has_resource(self) -> bool:
+        """Whether it contains something that cannot be pickled, such as a connection."""
+        return not Describer()._describe(_content(self._part)).is_complete
+
+    def is_opaque(self) -> bool:
+        """Whether its digest does not show changes."""
+        return _is_library_object(self._part) and self.has_resource()
+
+    def local_names(self, functions: Iterable[FunctionType]) -> set[str]:
+        """Its name, and the names of those functions that may return it."""
+        name = self.name.rpartition(".")[2]
+        users = [
+            each for each in functions if name in each.__code__.co_names or each.__qualname__.startswith(f"{name}.")
+        ]
+        return {name, *(each.__name__ for each in users)}
+
+    def field_names(self) -> set[str]:
+        """Those of its attributes."""
+        return {*(vars(self._value) if isinstance(self._value, type) else attributes(self._value) or ())}
+
+    def _current(self) -> _Description:
+        return Describer()._describe_part(self._part)
+
+
 class SubmittedDescriber(Describer):
     """Uses `submitted` for the imported modules, except for the variables in `sent`, a result of `variables_sent`."""
 
     def __init__(self, submitted: ModuleState, sent: Collection[object]) -> None:
         super().__init__()
+        self.variables: list[SubmittedVariable] = []
+        """Those that were described as they were at the submission."""
         self._submitted = submitted
         self._sent = sent
         self._inner_names: dict[int, str] = {}
@@ -88,9 +139,20 @@ class SubmittedDescriber(Describer):
         description = self._as_submitted(part, name) if name in self._submitted else None
         if description is None:
             return super()._describe_part(part)
+        if isinstance(part, _Part | type):
+            self.variables.append(SubmittedVariable(part, description.digest))
         for inner, inner_name in _inner_functions(description, name):
             self._inner_names.setdefault(id(inner), inner_name)
         return description
+
+    def functions(self) -> list[FunctionType]:
+        """Those that were described so far."""
+        return [part for part, _ in self._descriptions.values() if isinstance(part, FunctionType)]
+
+    def cached_functions(self) -> dict[str, str]:
+        """The full names of the described functions that have `functools.cache`, by their names."""
+        cached = [part for part, _ in self._descriptions.values() if isinstance(part, functools._lru_cache_wrapper)]
+        return {_printable_name(each): _setting_name(each) for each in cached}
 
     def _as_submitted(self, part: object, own_name: str) -> _Description | None:
         """None: the submitted description refers to something that is gone."""
@@ -127,6 +189,11 @@ def _inner_functions(description: _Description, name: str) -> Iterator[tuple[Fun
     for index, part in enumerate(description.parts):
         if isinstance(part, FunctionType) and _may_keep_state(part) and not _name_in_module(part):
             yield part, f"{name}/{index}"
+
+
+def _setting_name(part: object) -> str:
+    module = part.module if isinstance(part, _Part) else part.__module__
+    return f"{module}.{_printable_name(part)}"
 
 
 def _may_keep_state(function: FunctionType) -> bool:

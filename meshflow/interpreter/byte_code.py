@@ -106,6 +106,12 @@ def loads_none(instruction: dis.Instruction) -> bool:
     return instruction.opname in ("LOAD_CONST", "LOAD_COMMON_CONSTANT") and instruction.argrepr == "None"
 
 
+@lru_cache(maxsize=1024)
+def global_names(code: CodeType) -> tuple[str, ...]:
+    """The global variables that the code reads or sets, without the code within it."""
+    return tuple({each.argval: None for each in dis.get_instructions(code) if each.opname.endswith("_GLOBAL")})
+
+
 def makes_calls(code: CodeType) -> bool:
     """Whether the code calls a function."""
     return any(dis.opname[operation].startswith("CALL") for operation in code.co_code[::2])

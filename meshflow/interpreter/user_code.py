@@ -3,15 +3,19 @@
 import linecache
 import os
 import sys
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from functools import _lru_cache_wrapper
 from operator import is_
-from types import FunctionType, ModuleType
-from typing import Any
+from types import CodeType, FunctionType, ModuleType
+from typing import Any, TypeGuard
 
 from meshflow.interpreter import byte_code, lazy_imports, outline
 from meshflow.interpreter.loaded_modules import file_of, is_installed
 from meshflow.interpreter.outline import Outline
 from meshflow.system import file_times
+
+_HEAP_TYPE = 1 << 9
 
 script = ""
 """The file of the script that is being imported or packed; empty: the code is that of the running program."""
@@ -86,6 +90,36 @@ def used_globals(function: FunctionType) -> list[tuple[dict[str, Any], str]]:
     for table in own:
         lazy_imports.resolve(table, names)
     return [(table, name) for table in (function.__globals__, *own) for name in names if name in table]
+
+
+def is_mutable_class(value: object) -> TypeGuard[type]:
+    """Whether it is a class whose attributes can be set."""
+    return isinstance(value, type) and bool(value.__flags__ & _HEAP_TYPE)
+
+
+def reached_code(
+    code: Iterable[object], *, through_objects: bool = False
+) -> Iterator[tuple[CodeType, dict[str, object]]]:
+    """All code of the user to which these functions and classes lead, with the globals that it can use.
+    `through_objects`: also the methods of instances, and functions with `functools.cache`."""
+    worklist = list(code)
+    known: set[int] = set()
+    for value in worklist:
+        if id(value) in known:
+            continue
+        known.add(id(value))
+        if isinstance(value, FunctionType):
+            if is_installed(value.__code__.co_filename):
+                continue
+            for cell in value.__closure__ or ():
+                with suppress(ValueError):  # It is empty.
+                    worklist.append(cell.cell_contents)
+            yield from ((part, value.__globals__) for part in byte_code.nested(value.__code__))
+            worklist += [table[name] for table, name in used_globals(value)]
+        elif is_mutable_class(value) and (value.__module__ == "__main__" or is_own(sys.modules.get(value.__module__))):
+            worklist += [each for each in vars(value).values() if isinstance(each, FunctionType)]
+        elif through_objects:
+            worklist.append(value.__wrapped__ if type(value) is _lru_cache_wrapper else type(value))
 
 
 def source_of(file: str) -> str:

@@ -95,6 +95,8 @@ class Restart:
             python = install_on(session, f"{folder}/{succession.INSTALLED}{time.time_ns()}", python, self._notify)
         name = session.call(succession.host_name)
         if not any(each.host == name for each in self._members):
+            if session.call(node_process.running, folder):
+                raise UsageError(f"its node cannot reach the mesh; run: meshflow down {host} && meshflow up {host}")
             raise UsageError(f"it has no node; start one: meshflow up {host}")
         return self._turns(host, name, session.call, {folder: python})
 

@@ -6,8 +6,8 @@ import posixpath
 import shutil
 import sys
 import tempfile
-from collections.abc import Collection, Mapping, Sequence
-from contextlib import nullcontext
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 from functools import partial
 from pathlib import Path, PurePath
@@ -20,6 +20,7 @@ from meshflow.dependencies.observer import observer
 from meshflow.errors import MeshflowError, ProgramExit, UsageError, WorkflowError
 from meshflow.fingerprints.reach import Reach
 from meshflow.ids import short_digest
+from meshflow.interpreter.misfit import python_for_programs
 from meshflow.models import task_notes
 from meshflow.models.action import Action
 from meshflow.models.datastore import DataStoreDocument
@@ -410,9 +411,13 @@ class NotebookTask(Step):
                 values = self._values(variables)
                 self._prepare(notebook, session, values, variables)
                 record_given_paths(observer.recording, [*values.values(), *self._env.values()])
-                observer.record_notebook(_code_cells(notebook) or (), str(workspace / self._start_folder))
+                cells = _code_cells(notebook) or ()
+                with observer.paused(), lookup_watch.unwatched():
+                    python = self._other_python(notebook)
                 try:
-                    results = self._execute(session, abort_watch(signal), log)
+                    with self._with_packages(cells, session, python) as session:
+                        observer.record_notebook(cells, str(workspace / self._start_folder), python or sys.executable)
+                        results = self._execute(session, abort_watch(signal), log)
                 finally:
                     _save_excerpt(session.notebook, output, store, context)
                     if is_diverted and diversion.volume is not None:
@@ -420,6 +425,35 @@ class NotebookTask(Step):
         for name, value in results.items():
             data[name] = value
         return Action(data)
+
+    def _other_python(self, notebook: Path) -> str:
+        """That of its kernel on this host; empty: it is the Python of the task."""
+        from meshflow.notebooks.kernel_python import other_python  # Only the runs of notebooks need it.
+
+        return "" if self._image is not None else other_python(self._kernel, notebook)
+
+    @contextmanager
+    def _with_packages(self, cells: cell_names.Cells, session: Session, other_python: str) -> Iterator[Session]:
+        """The session of a kernel on the node that gets the submitted versions of modules and editable packages."""
+        if importer.active is None or self._image is not None:
+            yield session
+            return
+        from meshflow.dependencies.notebook_cells import Cell  # Only the runs of notebooks need these.
+        from meshflow.notebooks.module_path import KernelPath
+        from meshflow.tasks.command_packages import CommandPackages
+
+        command = [other_python or python_for_programs(), "-", *(Cell(text) for text, _ in cells)]
+        folder = str(session.workspace / self._start_folder)
+        if self._submitted_notebook:
+            scripts = self._submitted_scripts()
+            folder = os.path.join(self._start_in(scripts.project, scripts.folder) or folder, self._start_folder)
+        with observer.paused(), lookup_watch.unwatched():
+            path = session.env.get("PYTHONPATH", importer.active.python_path)
+            kernel = KernelPath(command, folder, path, other_python)
+            env = {"PATH": os.environ.get("PATH", os.defpath), **session.env, "PYTHONPATH": kernel.path}
+            packages = CommandPackages([command], folder, env) if importer.active.has_editable_packages else None
+        with kernel.used(), nullcontext() if packages is None else packages.provided():
+            yield replace(session, env={**session.env, "PYTHONPATH": kernel.path})
 
     def _refuse_unsent_output(self, output: str) -> None:
         """Without declared files, the executed notebook would be saved in a project that no node sees."""

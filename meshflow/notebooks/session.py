@@ -66,6 +66,8 @@ class Session:
         program = (python_for_programs(), "-P", str(_PROGRAM), *self._arguments(str))
         python_path = {} if importer.active is None else {"PYTHONPATH": importer.active.python_path}
         env = {**os.environ, **python_path, **self.env}
+        if importer.active is not None and importer.active.command_roots:
+            env |= importer.active.with_local_paths(env)
         with running(program, stdout=stdout, stderr=stderr, cwd=self.workspace, env=env) as group:
             code = group.wait(stop)
         if code == CANNOT_RUN and ACTIVATED not in os.environ:  # Nothing may be installed into a declared environment.

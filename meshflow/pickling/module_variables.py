@@ -51,7 +51,7 @@ def replace_singletons(names: dict[str, Any], can_be_pickled: Callable[[object],
         if (
             found is None
             and (own := _find_reference(user_code.modules(), value))
-            and _is_singleton(value, can_be_pickled)
+            and is_singleton(value, can_be_pickled)
         ):
             found = own
         if found is not None:
@@ -76,7 +76,8 @@ def _find_reference(modules: list[ModuleType], value: object) -> DeferredCall | 
     return None
 
 
-def _is_singleton(value: object, can_be_pickled: Callable[[object], bool]) -> bool:
+def is_singleton(value: object, can_be_pickled: Callable[[object], bool]) -> bool:
+    """Whether a variable of the user's modules with this value is sent as its name."""
     if type(value) is object or random_streams.is_generator(value):
         return True
     if (known := _picklable_cache.get(id(value))) is not None:

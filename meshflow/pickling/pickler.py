@@ -30,7 +30,7 @@ import cloudpickle
 
 from meshflow.errors import PickleFailed
 from meshflow.interpreter import annotations, byte_code, lazy_imports
-from meshflow.interpreter.loaded_modules import spec_of, variable
+from meshflow.interpreter.loaded_modules import is_installed, spec_of, variable
 from meshflow.moved import stored_as
 from meshflow.pickling import (
     arrays,
@@ -452,9 +452,18 @@ class FunctionPickler(_Pickler):
                 names |= _dynamic_globals(obj)
                 lazy_imports.resolve(names, [*names])
                 module_variables.replace_singletons(names, _can_be_pickled)
+                _warn_of_copies(obj)
                 values = [*names.values(), *random_streams.captured_values(obj)]
             self.generators.update((id(each), each) for value in values for each in random_streams.generators_in(value))
         return reduced
+
+
+def _warn_of_copies(function: FunctionType) -> None:
+    """A task process only passes on functions that were checked at the submission."""
+    if not user_modules.modules and not is_installed(function.__code__.co_filename):
+        from meshflow.pickling.copied_variables import warn_of_copies  # Task processes do not need it.
+
+        warn_of_copies(function, lambda value: not module_variables.is_singleton(value, _can_be_pickled))
 
 
 def _dynamic_globals(function: FunctionType) -> dict[str, object]:

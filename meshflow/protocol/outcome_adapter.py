@@ -118,6 +118,10 @@ _NOTE_STARTS = {
     Topic.LOADED_PER_FOLDER: "note: cached functions have loaded again in each working folder: ",
     Topic.OLD_VALUES: "note: variables may have kept old values from changed files: ",
     Topic.NOT_PIPELINED: "note: all large results of a map have waited for the next map: ",
+    Topic.OWN_PACKAGE: "note: tasks may have imported another version of a package than was submitted: ",
+    Topic.PACKAGE_COPY: "note: steps have imported copies of packages that use __file__: ",
+    Topic.HIDDEN_RELEASE: "note: programs have imported the code of the run instead of their own installation of ",
+    Topic.UNSENT_SETTING: "note: called tasks do not get the changes that their callers have made to ",
 }
 _ANY_NOTE_START = tuple(_NOTE_STARTS.values())
 _TOPICS_BY_STEP = (

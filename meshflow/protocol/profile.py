@@ -61,6 +61,8 @@ class Shell(Struct):
     """The checksums of the real paths of the folders in its PATH; empty: they are unknown."""
     hidden: bytes = b""
     """The same for the programs there for whose names it finds others first."""
+    editable: tuple[str, ...] = ()
+    """The top-level modules that its Python has installed in editable mode."""
 
 
 class Profile(Struct):

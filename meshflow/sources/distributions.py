@@ -19,6 +19,10 @@ from meshflow.interpreter import outline
 from meshflow.interpreter.installed_packages import version_in
 from meshflow.system.file_stamps import stamp
 
+METADATA_SUFFIXES = (".dist-info", ".egg-info")
+
+_MAX_EDITABLE = 20
+"""Each job has their names."""
 _FILES = ("METADATA", "PKG-INFO", "entry_points.txt", "top_level.txt")
 _GROUP = re.compile(r"^\[(.+)\]([^[]*(?:(?<!\n)\[[^[]*)*)", re.MULTILINE)
 _MODULE = re.compile(r"=[ \t]*([\w.]+)")
@@ -45,7 +49,11 @@ class Distribution(NamedTuple):
 
     def provides(self, top: str) -> bool:
         """Whether its metadata shows that it has this top-level module."""
-        return top.lower() == self.name or top in _read_text(os.path.join(self.folder, "top_level.txt")).split()
+        return top.lower() == self.name or top in self.top_modules()
+
+    def top_modules(self) -> list[str]:
+        """Those that its metadata lists, or else the one with its name."""
+        return _read_text(os.path.join(self.folder, "top_level.txt")).split() or [self.name]
 
     def plugins(self) -> list[str]:
         """The modules of its entry points, except those of commands."""
@@ -53,11 +61,22 @@ class Distribution(NamedTuple):
         return [module for group, lines in groups if group not in _COMMANDS for module in _MODULE.findall(lines)]
 
 
-def installed() -> Iterator[Distribution]:
-    """The distributions on `sys.path`."""
-    for entry in sys.path:
+def installed(folders: Sequence[str] | None = None) -> Iterator[Distribution]:
+    """The distributions in these folders; None: on `sys.path`."""
+    for entry in sys.path if folders is None else folders:
         with suppress(OSError):
             yield from _in_folder(os.path.abspath(entry), stamp(entry or ".")[1])
+
+
+def editable_modules() -> tuple[str, ...]:
+    """The first top-level modules of the editable distributions on `sys.path`, except MeshFlow, which nodes have."""
+    return _editable_modules(tuple(sys.path))
+
+
+@lru_cache(maxsize=4)
+def _editable_modules(folders: tuple[str, ...]) -> tuple[str, ...]:
+    editable = [each for each in installed(folders) if each.project and not each.provides("meshflow")]
+    return tuple(sorted({top for each in editable for top in each.top_modules()})[:_MAX_EDITABLE])
 
 
 def in_unpacked_snapshot(roots: Sequence[str]) -> list[Distribution]:
@@ -99,7 +118,7 @@ def _in_folder(folder: str, _changed_ns: int) -> list[Distribution]:
     found = []
     for entry in sorted(os.listdir(folder)):
         stem, suffix = os.path.splitext(entry)
-        if suffix in (".dist-info", ".egg-info"):
+        if suffix in METADATA_SUFFIXES:
             path = os.path.join(folder, entry)
             # `setup.py develop` leaves the metadata among the sources.
             is_among_sources = suffix == ".egg-info" and not folder.endswith("-packages")

@@ -40,6 +40,8 @@ from meshflow.pickling import pickler, user_modules
 from meshflow.protocol.environment import COMMANDS_FOLDER, local_entries
 from meshflow.protocol.profile import profile_of
 from meshflow.sources import shared_libraries
+from meshflow.sources.command_roots import command_root_numbers
+from meshflow.sources.distributions import METADATA_SUFFIXES
 from meshflow.sources.import_guard import importing_script, inspecting
 from meshflow.sources.shadowing import pop_shadowed_modules
 from meshflow.sources.snapshot import MOVED, Snapshot, unpack_files
@@ -97,9 +99,12 @@ class ActiveSnapshot:
         self.folder = str(folder)
         self.code: Sequence[object] = ()
         """Functions and classes of the running task."""
-        self.roots = [f"{folder}/{number}" for number in range(len(origin.roots))]
+        of_commands = command_root_numbers(origin.roots)
+        self.roots = [f"{folder}/{number}" for number in range(len(origin.roots)) if number not in of_commands]
+        self.roots_for_commands = [f"{folder}/{number}" for number in of_commands]
+        """Those whose packages only commands and notebooks import."""
         self.command_roots: Sequence[str] = ()
-        """Those from which the commands of the running attempt import (`tasks/script_launch.py`)."""
+        """Those from which the commands of the running attempt import (`tasks/command_packages.py`)."""
         self._finder = _Finder(self)
         self._before = sys.modules.get(origin.script)
         self._script = ScriptModule(self) if origin.script else None
@@ -112,6 +117,8 @@ class ActiveSnapshot:
         """Names of the standard library that the program used for modules of its own."""
         # The fork server may have imported packages with the names of the user's modules.
         self._shadowed = pop_shadowed_modules(f"{folder}/{origin.file}", self.roots, self.own_names, dict(tops))
+        self._earlier_modules = sys.modules.copy()
+        """None of these is from the snapshot. With large libraries, there are thousands."""
         if self._script is not None:
             sys.modules[origin.script] = self._script
             if origin.script != _MAIN:  # Objects that `python script.py` has pickled belong to this module.
@@ -120,10 +127,12 @@ class ActiveSnapshot:
                 self.cache_source(f"{folder}/{origin.file}")
         user_modules.modules.update({name: self.original_path(path) for name, path in tops})
         # PYTHONPATH has priority over the standard library, so a script `queue.py` would do harm.
-        harmful = [path.rpartition("/")[0] for _, path in standard if path == script]
-        path = [*(root for root in self.roots if root not in harmful), os.environ.get("PYTHONPATH", "")]
+        self.harmful_roots = [path.rpartition("/")[0] for _, path in standard if path == script]
+        path = [*(root for root in self.roots if root not in self.harmful_roots), os.environ.get("PYTHONPATH", "")]
         self.python_path = os.pathsep.join(filter(None, path))
         """The PYTHONPATH of the programs that tasks start."""
+        has_metadata = any(path.endswith(METADATA_SUFFIXES) for _, path in tops)
+        self.has_editable_packages = has_metadata or bool(self.roots_for_commands)
         self.update_module_path()
 
     def with_local_paths(self, variables: Mapping[str, str]) -> dict[str, str]:
@@ -155,7 +164,8 @@ class ActiveSnapshot:
         sys.path[:] = [entry for entry in sys.path if entry not in self.roots]
         user_modules.modules.clear()
         module_values.clear()
-        for name, module in list(sys.modules.items()):
+        later = [item for item in sys.modules.copy().items() if self._earlier_modules.get(item[0]) is not item[1]]
+        for name, module in later:
             places = [getattr(spec_of(module), "origin", None), *module_paths(module)]
             if module is self._script or any(str(place).startswith(f"{self.folder}/") for place in places):
                 del sys.modules[name]
@@ -225,6 +235,8 @@ class SnapshotProvider(NamedTuple):
     """Within this block, nothing counts as a dependency of the task."""
     spare_folder: Callable[[], Path] | None = None
     """Returns the folder that is used while the disk of the first one is full."""
+    importing_package: Callable[[ModuleType, ActiveSnapshot], AbstractContextManager[object]] | None = None
+    """A module that mentions `__file__`, in a package with data files, runs within this block."""
 
 
 provider: SnapshotProvider | None = None
@@ -400,9 +412,13 @@ class _Loader(SourceFileLoader):
     def exec_module(self, module: ModuleType) -> None:
         """Called by `importlib`."""
         original = self._snapshot.cache_source(str(self.path))
-        if module.__name__.partition(".")[0] not in self._snapshot.origin.packages and not self._needs_copy(original):
+        has_data = module.__name__.partition(".")[0] in self._snapshot.origin.packages
+        if not has_data and not self._needs_copy(original):
             module.__file__ = original
-        with module_values.importing(module):
+        block: AbstractContextManager[object] = nullcontext()
+        if has_data and provider and provider.importing_package and "__file__" in "".join(linecache.getlines(original)):
+            block = provider.importing_package(module, self._snapshot)
+        with block, module_values.importing(module):
             super().exec_module(module)
         run_import_hooks(module)
 

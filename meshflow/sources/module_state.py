@@ -10,12 +10,10 @@ import dis
 import sys
 from collections.abc import Hashable, Iterable, Iterator, Sequence
 from contextlib import suppress
-from types import CodeType, FunctionType, ModuleType
-from typing import TypeGuard
+from types import CodeType, ModuleType
 
-from meshflow.interpreter import byte_code, user_code
+from meshflow.interpreter import user_code
 from meshflow.interpreter.import_hooks import when_imported
-from meshflow.interpreter.loaded_modules import is_installed
 
 current: "Patches | None" = None
 """The patches of the running task; None: its code changes nothing outside."""
@@ -26,9 +24,6 @@ _ITEM = frozenset((dis.opmap["STORE_SUBSCR"], dis.opmap["DELETE_SUBSCR"]))
 _SETTERS = frozenset(("setattr", "modules"))
 _CHANGES = frozenset(("pop", "update", "setdefault", "clear"))
 
-_HEAP_TYPE = 1 << 9
-
-
 _cache: dict[Hashable, "Patches | None"] = {}
 
 
@@ -38,7 +33,7 @@ def find_patches(code: Iterable[object], name: Hashable) -> "Patches | None":
     if name not in _cache:
         _cache[name] = None
         with suppress(Exception):  # The objects that they mention may raise anything.
-            parts = list(_parts(code))
+            parts = list(user_code.reached_code(code))
             if any(_STORE_ATTR in part.co_code[::2] or not _SETTERS.isdisjoint(part.co_names) for part, _ in parts):
                 _cache[name] = Patches(parts)
     return _cache[name]
@@ -69,7 +64,7 @@ class Patches:
         """Store the state of a module or class, and of the parts of a module that the code uses."""
         owners = [owner, *map(vars(owner).get, self._referenced)] if isinstance(owner, ModuleType) else [owner]
         for each in owners:
-            if isinstance(each, ModuleType) or _is_mutable_class(each):
+            if isinstance(each, ModuleType) or user_code.is_mutable_class(each):
                 content = vars(each)
                 self._before += [(each, name, content[name]) for name in self._names if name in content]
 
@@ -79,32 +74,6 @@ class Patches:
             if vars(owner).get(name) is not value:
                 with suppress(Exception):  # A class may refuse the value.
                     setattr(owner, name, value)
-
-
-def _is_mutable_class(value: object) -> TypeGuard[type]:
-    return isinstance(value, type) and bool(value.__flags__ & _HEAP_TYPE)
-
-
-def _parts(code: Iterable[object]) -> Iterator[tuple[CodeType, dict[str, object]]]:
-    """All code of the user to which these functions and classes lead, with the globals that it can use."""
-    worklist = list(code)
-    known: set[int] = set()
-    for value in worklist:
-        if id(value) in known:
-            continue
-        known.add(id(value))
-        if isinstance(value, FunctionType):
-            if is_installed(value.__code__.co_filename):
-                continue
-            for cell in value.__closure__ or ():
-                with suppress(ValueError):  # It is empty.
-                    worklist.append(cell.cell_contents)
-            yield from ((part, value.__globals__) for part in byte_code.nested(value.__code__))
-            worklist += [table[name] for table, name in user_code.used_globals(value)]
-        elif _is_mutable_class(value) and (
-            value.__module__ == "__main__" or user_code.is_own(sys.modules.get(value.__module__))
-        ):
-            worklist += [each for each in vars(value).values() if isinstance(each, FunctionType)]
 
 
 def _assigned_attributes(code: CodeType) -> Iterator[str]:

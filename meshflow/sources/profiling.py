@@ -22,7 +22,7 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
 from meshflow.hashes import blake2b
-from meshflow.interpreter import outline, submitter_shell, user_code
+from meshflow.interpreter import misfit, outline, submitter_shell, user_code
 from meshflow.interpreter.installed_packages import software_for
 from meshflow.interpreter.loaded_modules import file_of, is_installed, spec_of, variable
 from meshflow.interpreter.outline import Outline
@@ -34,6 +34,7 @@ from meshflow.pickling.run_data import Output
 from meshflow.protocol.profile import Profile
 from meshflow.protocol.software import Role
 from meshflow.protocol.structs import replace
+from meshflow.sources import distributions
 from meshflow.sources.snapshot import Snapshot, module_at
 from meshflow.sources.source_files import top_of
 
@@ -128,6 +129,8 @@ def profile(
     ]
     software = software_for(needed=[*needed, *_import_order(modules, loaded_source)], possible=reached)
     shell = submitter_shell.describe()
+    if shell is not None and not misfit.node_name:
+        shell = replace(shell, editable=distributions.editable_modules())
     return Profile(tuple(packages), dict(variables), kind=_kind(name, sources), software=software, shell=shell)
 
 

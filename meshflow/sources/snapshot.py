@@ -23,6 +23,9 @@ from meshflow.protocol import wire
 from meshflow.protocol.older_fields import reads_older_fields
 from meshflow.sources.source_files import SUFFIXES, PinnedFile, absolute_name, read_file
 
+NAME_BYTES = 12
+"""The name is the id of a record in the store."""
+
 MOVED = "//="
 """Separates a file or folder from its path in the snapshot, if these do not follow from a root. Such an entry stands
 among the roots and contains no files, so that nodes of version 0.1.0 can import the module too."""
@@ -121,7 +124,7 @@ def with_present_modules(files: bytes, roots: Sequence[str]) -> tuple[bytes, lis
         root, _, name = path.partition("/")
         if name.endswith(".py"):
             with suppress(OSError, ValueError, IndexError):  # It is gone, or does not follow from a root.
-                if (data := Path(roots[int(root)], name).read_bytes()) != entry[1]:
+                if (data := Path(roots[int(root)].partition(MOVED)[0], name).read_bytes()) != entry[1]:
                     entry[1] = data
                     changed.append(name)
     return _pack_files(content), changed

@@ -34,7 +34,7 @@ from meshflow.interpreter.loaded_modules import INSTALLED, is_installed, spec_of
 from meshflow.interpreter.outline import Outline
 from meshflow.sources import distributions, shared_libraries
 from meshflow.sources.shadowing import shadowing_warning
-from meshflow.sources.snapshot import MOVED, Snapshot, module_at
+from meshflow.sources.snapshot import MOVED, NAME_BYTES, Snapshot, module_at
 from meshflow.sources.source_files import (
     ALWAYS_INSTALLED,
     PACKAGE,
@@ -75,9 +75,6 @@ case."""
 _MAX_REPORTED = 20
 """The maximum number of data files of a package that are listed as left out."""
 
-_NAME_BYTES = 12
-"""The name is the id of a record in the store."""
-
 _EXCLUDED = ("__pycache__", "node_modules", *INSTALLED)
 _ENVIRONMENT = ("pyvenv.cfg", "conda-meta")
 """A folder with one of these entries is an environment of Python."""
@@ -106,7 +103,7 @@ def take_snapshot(
 def with_files(snapshot: Snapshot, files: Iterable[tuple[str, str]]) -> Snapshot:
     """The snapshot with further files in their present state, each given by a root and a relative path."""
     roots, digests, paths = [*snapshot.roots], {**snapshot.digests}, {**snapshot.paths}
-    pinned, name = dict(snapshot.pinned or {}), blake2b(snapshot.name.encode(), digest_size=_NAME_BYTES)
+    pinned, name = dict(snapshot.pinned or {}), blake2b(snapshot.name.encode(), digest_size=NAME_BYTES)
     for root, key in files:
         if root not in roots:
             roots.append(root)
@@ -263,7 +260,7 @@ class _SnapshotBuilder:
         self, installed: tuple[tuple[str, str], ...], imported: tuple[str, ...], foreign: tuple[str, ...]
     ) -> Snapshot:
         ordered = sorted(self._files.values())
-        name = blake2b(digest_size=_NAME_BYTES)
+        name = blake2b(digest_size=NAME_BYTES)
         for inside, digest, _ in ordered:
             name.update(f"{inside}\0{digest}\n".encode())
         return Snapshot(

@@ -15,6 +15,7 @@ from meshflow.config.texts import to_source
 from meshflow.interpreter import user_code
 from meshflow.interpreter.loaded_modules import insert_before_installed
 from meshflow.sources import local_modules
+from meshflow.sources.command_roots import command_root_numbers
 from meshflow.sources.script import Script
 from meshflow.sources.shadowing import pop_shadowed_modules
 from meshflow.sources.snapshot import Snapshot
@@ -53,7 +54,8 @@ class StoredModuleFinder(local_modules.LocalModuleFinder):
 
     def __init__(self, folders: list[str], snapshot: Snapshot, folder: str) -> None:
         super().__init__(folders)
-        self.roots = [f"{folder}/{number}" for number in range(len(snapshot.roots))]
+        of_commands = command_root_numbers(snapshot.roots)
+        self.roots = [f"{folder}/{number}" for number in range(len(snapshot.roots)) if number not in of_commands]
         self._originals = {f"{folder}/{inside}": path for inside, path in snapshot.paths.items()}
         self.copies = {original: copy for copy, original in self._originals.items()}
         self._with_data = snapshot.packages

@@ -228,7 +228,7 @@ class CommandStep(Step, ABC):
         stdout: list[str] = []
         stderr: list[str] = []
         with (
-            self._launching(commands) if self._scripts else nullcontext(Launch(commands)) as launch,
+            self._launch(commands) as launch,
             self._staged(data, store, files, None, launch.scripts, supplied, may_repeat) as (staged, log),
             self._executing(staged or launch.folder, abort_watch(signal)) as execute,
         ):
@@ -258,6 +258,10 @@ class CommandStep(Step, ABC):
             with suppress(UsageError):  # The attempt reports a wrong value.
                 commands.append(self._render(command, {name: values.get(name, UNKNOWN) for name in command.names}))
         return commands
+
+    def _launch(self, commands: Sequence[Command]) -> AbstractContextManager[Launch]:
+        """Provide the submitted code for the commands of one attempt."""
+        return self._launching(commands) if self._scripts else nullcontext(Launch(commands))
 
     def _launching(self, commands: Sequence[Command]) -> AbstractContextManager[Launch]:
         """Provide the submitted scripts for the commands of one attempt. This default gives all of them to a step

@@ -39,6 +39,10 @@ class GeneratedFiles:
         self._endings = tuple({name for task in tasks if not task.has_files for name in _written_scripts(task)})
         self._known: dict[tuple[str, bool], bool] = {}
 
+    def names(self, key: str) -> bool:
+        """Whether an output or a redirection has exactly this name."""
+        return any(not pattern.wildcards and pattern.literals[0] == key for pattern, _ in self._patterns)
+
     def includes(self, key: str, reader: "Step", *, is_named: bool) -> bool:
         """Whether the workflow may write a script that a step uses. `is_named`: a command spells out its name."""
         if self._has_unnamed or (self._has_vague_names and not is_named):

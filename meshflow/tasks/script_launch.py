@@ -2,13 +2,11 @@
 
 The working folder of a step with files simply gets the scripts. An absolute path, and any path in a step without files,
 leads to the host's own disk instead. If the host has the submitted versions there, the scripts run in place, because
-they may use files beside them. Otherwise the commands are redirected to a temporary copy. Likewise, an editable package
-of the snapshot is imported in place if the host has the submitted version, and otherwise from the snapshot.
+they may use files beside them. Otherwise the commands are redirected to a temporary copy.
 
 Invariant: a command does not start if it is known to reach another version of a submitted script.
 """
 
-import logging
 import os
 import re
 import shlex
@@ -18,23 +16,17 @@ from functools import partial
 from pathlib import Path
 
 from meshflow.dependencies import states
-from meshflow.dependencies.commands import parse_command
-from meshflow.dependencies.editable_installs import EditableInstalls, submitted_root
 from meshflow.dependencies.observer import observer
 from meshflow.dependencies.scripts import NOWHERE, SUFFIXES, ScriptReader
 from meshflow.errors import WorkflowError
 from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.protocol.project import behind_stand_ins
-from meshflow.sources import distributions, importer
 from meshflow.sources.script import current_folder
-from meshflow.sources.source_files import top_of
 from meshflow.system.shell_syntax import ShellText
 from meshflow.tasks.client_links import ClientLinks
 from meshflow.tasks.command_step import Command, CommandStep, Launch, arguments_of
 from meshflow.volumes.keys import format_keys, is_scratch, trees_of
 from meshflow.volumes.working_folder import retain_on_failure, working_folder
-
-_log = logging.getLogger(__name__)
 
 
 class UsedScripts:
@@ -46,7 +38,7 @@ class UsedScripts:
         self._start = step._start_in(scripts.project, scripts.folder) or NOWHERE
         self.absolute: set[str] = set()
         """The keys of the scripts that are reached through an absolute path."""
-        with observer.paused(), _outside_stand_in():
+        with observer.paused(), outside_stand_in():
             reader = ScriptReader(self._start, self._env, scripts.folder, scripts.project)
             self.keys = self.relative = reader.read(commands).intersection(scripts.keys)
             if reader.found.has_absolute_paths:
@@ -68,58 +60,6 @@ class UsedScripts:
         Raises:
             WorkflowError: the commands cannot be redirected, or have written files into the temporary copy.
         """
-        with self._with_submitted_packages(), self._with_submitted_scripts(cwd) as launch:
-            yield launch
-
-    @contextmanager
-    def _with_submitted_packages(self) -> Iterator[None]:
-        active = importer.active
-        with observer.paused():
-            known = distributions.in_unpacked_snapshot(() if active is None else active.roots)
-        if active is None or not known:
-            yield
-            return
-        with observer.paused(), _outside_stand_in():
-            in_place, roots = self._find_packages(known, active.python_path.split(os.pathsep))
-        active.command_roots = roots and [*dict.fromkeys([*roots, *(os.path.dirname(each.folder) for each in known)])]
-        try:
-            yield
-        finally:
-            active.command_roots = ()
-        with observer.paused():
-            edited = [top for installs, top in in_place if not installs.is_as_submitted(top)]
-        if edited:
-            observer.add(Dependency(Kind.UNKNOWN, f"{edited[0]} was edited while the task ran"))
-
-    def _find_packages(
-        self, known: Sequence[distributions.Distribution], usable_roots: Collection[str]
-    ) -> tuple[list[tuple[EditableInstalls, str]], list[str]]:
-        """The editable packages of the snapshot that the commands import in place, and the roots of the others."""
-        env = {"PATH": os.environ.get("PATH", os.defpath), **self._env}
-        parsed = [parse_command(arguments_of(each), self._start, env) for each in self._commands]
-        imports = {(python, top_of(name)) for each in parsed for python, name in each.outside_imports}
-        can_redirect = not any(each.replaces_module_path for each in parsed)
-        in_place: list[tuple[EditableInstalls, str]] = []
-        roots: list[str] = []
-        for python, top in sorted(each for each in imports if submitted_root(each[1])):
-            installs = EditableInstalls(python)
-            is_editable = installs.has(top)
-            if installs.has_ordinary_install(top) or not (is_editable or any(each.provides(top) for each in known)):
-                continue
-            if is_editable and installs.is_as_submitted(top):
-                in_place.append((installs, top))
-            elif can_redirect and submitted_root(top) in usable_roots:
-                roots.append(submitted_root(top))
-            elif is_editable:
-                _log.warning(
-                    "task %r imports this host's %s, which is not the submitted version; update it, or run Python "
-                    "without -I and -E, and set PYTHONPATH only in env=",
-                    *(self._step.name, top),
-                )
-        return in_place, roots
-
-    @contextmanager
-    def _with_submitted_scripts(self, cwd: str | os.PathLike[str]) -> Iterator[Launch]:
         staged = self.relative if self._step.has_files else ()
         places = {f"{self.scripts.project}/{key}": key for key in self.absolute}
         if not self._step.has_files:
@@ -132,7 +72,7 @@ class UsedScripts:
             if not is_on_client:
                 self._record_host_data({path: places[path] for path in outdated}, str(cwd))
             with self._temporary_copy(has_host_data=not is_on_client) as copy:
-                with observer.paused(), _outside_stand_in():
+                with observer.paused(), outside_stand_in():
                     launch = self._redirected(copy, {places[path] for path in outdated})
                 links = (
                     ClientLinks(self._step.name, self.scripts, self.keys, copy, os.fspath(cwd))
@@ -224,7 +164,7 @@ def _stands_for_client(folder: str) -> bool:
     return folder in behind_stand_ins and behind_stand_ins[folder].is_on_client
 
 
-def _outside_stand_in() -> AbstractContextManager[None]:
+def outside_stand_in() -> AbstractContextManager[None]:
     """Readers of commands look for `./run.sh` in the current folder."""
     return chdir("/") if behind_stand_ins and _stands_for_client(current_folder()) else nullcontext()
 

@@ -11,7 +11,7 @@ Invariants:
 import glob
 import logging
 import os
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cache
 from itertools import islice
@@ -20,11 +20,13 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol, cast
 
 from meshflow.dependencies.named_files import read_text
 from meshflow.dependencies.scripts import NOWHERE, SUFFIXES, ScriptReader, is_script
+from meshflow.interpreter import outline
 from meshflow.interpreter.loaded_modules import is_installed
+from meshflow.interpreter.misfit import python_for_programs
 from meshflow.models.task import BaseTask
 from meshflow.models.workflow import Workflow
 from meshflow.packing.submission import CodeSource
-from meshflow.sources import importer
+from meshflow.sources import distributions, importer
 from meshflow.sources.importer import origin_of_snapshot
 from meshflow.sources.project import key_in, project_folder, script_folder
 from meshflow.sources.script import current_folder
@@ -32,11 +34,13 @@ from meshflow.sources.snapshot import Snapshot
 from meshflow.sources.snapshot_builder import MAX_BYTES, MAX_FILES, is_environment, with_files
 from meshflow.system.node_paths import source_name
 from meshflow.tasks.input_selection import InputSelector
+from meshflow.tasks.package_selection import Invocation, with_editable_packages
 from meshflow.volumes.keys import ALL, format_keys, is_tree
 from meshflow.volumes.patterns import Pattern
 from meshflow.volumes.places import local_folder_of
 
 if TYPE_CHECKING:
+    from meshflow.tasks.generated_files import GeneratedFiles
     from meshflow.tasks.step import Step
 
     class _Notebook(Protocol):
@@ -46,6 +50,8 @@ if TYPE_CHECKING:
 
         def _submission_warnings(self) -> list[str]: ...
 
+        def _other_python(self, notebook: Path) -> str: ...
+
 
 _MAX_FOLDERS = 200
 _MAX_ENTRIES = 500
@@ -53,6 +59,7 @@ _MAX_ENTRIES = 500
 _MAX_SEARCHED_BYTES = 1024 * 1024
 """A larger file is only sent if a step names the file."""
 _NOTEBOOK_KIND = "notebook"
+_ON_HOST = (("subprocess",), (_NOTEBOOK_KIND,))
 
 _log = logging.getLogger(__name__)
 
@@ -109,6 +116,8 @@ def with_scripts(
     selections = selector.select_all(tasks, steps, arguments)
     if not stored:
         code = _extended(code, {(each.project, key) for _, each in selections for key in each.keys})
+        is_generated = selector.generated_paths(tasks, steps, arguments)
+        code = with_editable_packages(code, selector.invocations(steps, arguments), is_generated)
     for step, (project, keys, named) in selections:
         vars(step).pop("_scripts", None)  # The step of a `Dag` may have been submitted before.
         vars(step).pop("_named_scripts", None)
@@ -155,7 +164,21 @@ def with_possible_scripts(workflow: Workflow, code: CodeSource) -> CodeSource:
     for folder in _enclosing(project, [project, current_folder()]):
         named = ScriptReader(folder, {}, folder).read([("python", path) for path in sources])
         wanted |= {(folder, key) for key in named if _is_portable(folder, key) and f"{folder}/{key}" not in sources}
-    return _extended(code, wanted)
+    scripts = [f"{folder}/{key}" for folder, key in sorted(wanted)]
+    return with_editable_packages(_extended(code, wanted), _possible_invocations(project, scripts, sources))
+
+
+def _possible_invocations(project: str, scripts: Iterable[str], sources: Iterable[str]) -> Iterator[Invocation]:
+    """Each script may be run, and each text in the sources may be a command."""
+    python = python_for_programs()
+    for path in scripts:
+        if not path.endswith((".py", ".ipynb")):
+            yield Invocation((("sh", path),), project)
+        elif distributions.editable_modules():  # Otherwise this Python has nothing to send.
+            yield Invocation(((python, path),), project)
+    for path in [path for path in sources if path.endswith(".py") and "ShellTask" in read_text(path)]:
+        for text in outline.of_file(path).texts:
+            yield Invocation((text,), project, (("python", python),))
 
 
 class _Selector:
@@ -188,10 +211,44 @@ class _Selector:
                 keys.difference_update([key for key in keys if generated.includes(key, step, is_named=key in named)])
         return selections
 
+    def invocations(self, steps: Iterable["Step"], arguments: Mapping[str, object]) -> Iterator[Invocation]:
+        """The commands of those steps that run directly on hosts."""
+        for step in steps:
+            commands = _commands_of(step, step._known_values(arguments)) if step.kinds[:1] in _ON_HOST else []
+            if not commands:
+                continue
+            start = self._start_of(step)
+            folder = step._start_in(start, start) or start
+            if (notebook := _as_notebook(step)) is not None:
+                python = notebook._other_python(Path(folder, notebook._notebook)) or python_for_programs()
+                commands = [(python, *each[1:]) if each[0] == "python" else each for each in commands]
+            hashable = tuple([each if isinstance(each, str) else tuple(each) for each in commands])
+            is_untraced = step.has_files and not step._trace
+            yield Invocation(hashable, folder, tuple(step._env.items()), is_untraced, notebook is not None)
+
+    def generated_paths(
+        self, tasks: Sequence[BaseTask], steps: Sequence["Step"], arguments: Mapping[str, object]
+    ) -> Callable[[str], bool]:
+        """The function that tells whether the workflow is known to write the file at an absolute path."""
+
+        @cache
+        def generated() -> "GeneratedFiles":
+            from meshflow.tasks.generated_files import GeneratedFiles  # Few workflows need it.
+
+            return GeneratedFiles(tasks, steps, arguments, self.written)
+
+        def is_generated(path: str) -> bool:
+            keys = filter(None, (key_in(folder, path) for folder in (self._project, self._current)))
+            return any(generated().names(key) for key in keys)
+
+        return is_generated
+
+    def _start_of(self, step: "Step") -> str:
+        return self._real(local_folder_of(step.volume) or self._project) if step.has_files else self._current
+
     def select(self, step: "Step", values: Mapping[str, object]) -> _Selection:
         """The workflow script may be in a subfolder of the project, so enclosing folders are tried too."""
-        start = self._real(local_folder_of(step.volume) or self._project) if step.has_files else self._current
-        for project in _enclosing(self._project, [start, self._project, self._current]):
+        for project in _enclosing(self._project, [self._start_of(step), self._project, self._current]):
             copy = self.copy_of(project)
             reader = ScriptReader(step._start_in(project, copy) or NOWHERE, step._env, copy, project)
             named = reader.read(_commands_of(step, values))

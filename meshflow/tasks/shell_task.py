@@ -120,6 +120,26 @@ class ShellTask(CommandStep):
             names.add("JAVA_HOME")
         return Reach(names.__contains__, not self.has_files and not os.path.isabs(self._cwd or ""), "python" in used)
 
+    def _launch(self, commands: Sequence[Command]) -> AbstractContextManager[Launch]:
+        if importer.active is None or not importer.active.has_editable_packages:
+            return super()._launch(commands)
+        return self._launch_with_packages(commands)
+
+    @contextmanager
+    def _launch_with_packages(self, commands: Sequence[Command]) -> Iterator[Launch]:
+        from meshflow.dependencies.scripts import NOWHERE  # Few steps need these.
+        from meshflow.tasks.command_packages import CommandPackages
+        from meshflow.tasks.script_launch import outside_stand_in
+
+        start = NOWHERE
+        if self._scripts:
+            scripts = self._submitted_scripts()
+            start = self._start_in(scripts.project, scripts.folder) or NOWHERE
+        with observer.paused(), outside_stand_in():
+            packages = CommandPackages([*map(arguments_of, commands)], start, self._command_env())
+        with packages.provided(), super()._launch(commands) as launch:
+            yield launch
+
     def _launching(self, commands: Sequence[Command]) -> AbstractContextManager[Launch]:
         from meshflow.tasks.script_launch import UsedScripts  # Few steps need it.
 

@@ -20,7 +20,6 @@ from meshflow.pickling.buffers import BorrowedValue
 from meshflow.protocol.records import Temporary
 from meshflow.system.memory_file import MemoryFile
 from meshflow.tasks.mapping import Mappable
-from meshflow.tasks.step_call import CallableStep
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.keys import covering, is_tree
 from meshflow.volumes.output_files import TEMPORARY_KEY, OutputFiles
@@ -28,6 +27,7 @@ from meshflow.volumes.volume import Volume
 
 if TYPE_CHECKING:
     from meshflow.tasks.step import Step
+    from meshflow.tasks.step_call import CallableStep
 
 _log = logging.getLogger(__name__)
 
@@ -35,7 +35,7 @@ _Files = Mapping[str, Sequence[FileRef]]
 """By their declared names."""
 
 
-def made_by(step: CallableStep, absent: Collection[str] = ()) -> Temporary:
+def made_by(step: "CallableStep", absent: Collection[str] = ()) -> Temporary:
     """What a called step that has its result says of these outputs."""
     assert step._bound is not None
     contents = sorted((file.key, file.sha256) for files in step._bound.outputs.values() for file in files)
@@ -71,7 +71,7 @@ class Remover(Mappable):
     _is_remover = True
     _files: _Files | None = None
 
-    def __init__(self, name: str, maker: CallableStep, mapped_readers: Sequence[str], queue: str) -> None:
+    def __init__(self, name: str, maker: "CallableStep", mapped_readers: Sequence[str], queue: str) -> None:
         super().__init__(name, queue=queue, priority=maker.job_options.priority + 1)
         self._parents = (maker.name,)
         if maker.splits is not None:

@@ -81,7 +81,7 @@ class FileReader:
                     self._fetch_group(ref)
                 copy = self._group.get(_version_of(ref))
                 if not isinstance(copy, Path):
-                    raise _most_telling(own_problem, copy) from None
+                    raise _most_telling(own_problem, copy or self._search_problem(ref.volume)) from None
                 file = stack.enter_context(copy.open("rb"))
             yield file
 
@@ -94,6 +94,10 @@ class FileReader:
                 with suppress(MeshflowError):
                     return storage.locate(ref)[1].size
             raise
+
+    def _search_problem(self, volume: Volume) -> MeshflowError | None:
+        servers = self._servers.get(folder_of(volume) or "")
+        return None if servers is None else servers.problem
 
     def _fetch_group(self, first: FileRef) -> None:
         """Replace the group by the one that begins with this file. Each host is asked for what is still missing."""
@@ -141,6 +145,9 @@ class FileReader:
 class _Servers:
     """The links to the folders at one path. Further hosts are only asked when the links so far were not enough."""
 
+    problem: VolumeFailed | None = None
+    """Why the hosts could not be asked."""
+
     def __init__(self, path: str) -> None:
         self._links: list[ServerLink] = []
         self._further = self._search(path)
@@ -151,14 +158,17 @@ class _Servers:
             self._links.append(link)
             yield link
 
-    @staticmethod
-    def _search(path: str) -> "Iterator[ServerLink]":
+    def _search(self, path: str) -> "Iterator[ServerLink]":
         from meshflow.volumes.server_link import ServerLink
 
         for source in [*folder_sources]:
-            with suppress(MeshflowError):
+            try:
                 for folder in source._folders_at(path):
                     yield ServerLink(folder, source._folder_ticket)
+            except VolumeFailed as problem:
+                self.problem = problem
+            except MeshflowError:  # The process may have clients of meshes that are gone.
+                continue
 
     def close(self) -> None:
         for link in self._links:

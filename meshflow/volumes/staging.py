@@ -14,6 +14,7 @@ Invariants:
 import logging
 import os
 import re
+import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from functools import lru_cache, partial
@@ -29,7 +30,7 @@ from meshflow.errors import MeshflowError, UsageError
 from meshflow.models.task_data import MultiTaskData
 from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.protocol.outcomes import Topic
-from meshflow.system.file_times import is_whole, unsettled_s
+from meshflow.system.file_times import is_since, is_whole, unsettled_s
 from meshflow.volumes import (
     file_cache,
     hdf5_links,
@@ -163,6 +164,7 @@ class Staging:
         `is_temporary` tells whether an input or output will be removed."""
         self._optional, self._scratch, self._is_temporary = optional, scratch, is_temporary
         self._scripts = scripts
+        self._started_ns = time.time_ns()
         self.declared_scripts: list[Dependency] = []
         """The submitted scripts among the `input_files`."""
         self._published: set[str] = set()
@@ -741,9 +743,8 @@ class Staging:
             return []
         if not is_tree(key):
             is_folder = "; it is a directory, which is declared with a slash at the end" if path.is_dir() else ""
-            raise MissingFile(
-                f"task {self._task!r} has not written its output {key!r}{is_folder or hint}", is_host_fault=False
-            )
+            cause = is_folder or hint or self._direct_write_hint(key)
+            raise MissingFile(f"task {self._task!r} has not written its output {key!r}{cause}", is_host_fault=False)
         files: list[str] = []
         for each in sorted(path.rglob("*")):
             name = each.relative_to(folder).as_posix()
@@ -758,6 +759,14 @@ class Staging:
                 f"task {self._task!r} has not written any file below its output {key!r}{hint}", is_host_fault=False
             )
         return files
+
+    def _direct_write_hint(self, key: str) -> str:
+        """A script may reach the volume by an absolute path, such as one from `__file__`."""
+        project = folder_of(self._volume)
+        found = None if project is None else status_of(f"{project}/{key}")
+        if found is None or not is_since(found.st_ctime_ns, self._started_ns):
+            return ""
+        return f"; {project}/{key} has changed meanwhile, but a step must write to the relative path in its own folder"
 
     def _new_files(self, folder: str) -> list[str]:
         """All files that the step has written, by their keys."""

@@ -64,6 +64,10 @@ def test_host_that_cannot_be_reached_at_all_has_no_finding_for_its_replica() -> 
     assert codes(a, Site("b", "node b", member("b", status=Status.DEAD))) == ["dead_node"]
 
 
+def test_dead_node_behind_a_tunnel_is_found_although_no_port_has_failed() -> None:
+    assert codes(node("a"), Site("b", "node b", member("b", status=Status.DEAD))) == ["dead_node"]
+
+
 def test_host_without_a_route_is_one_finding() -> None:
     a, b, c = sites = node("a"), node("b"), node("c")
     a.failures = c.failures = (Failure("b", Port.NODE, Cause.CLOSED, "no answer"),)

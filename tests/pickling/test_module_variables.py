@@ -14,8 +14,8 @@ def test_a_thread_does_not_take_the_unfinished_check_of_another_for_its_answer()
         return False
 
     with ThreadPoolExecutor(1) as pool:
-        first = pool.submit(module_variables._is_singleton, catalog, slowly_refuse)
+        first = pool.submit(module_variables.is_singleton, catalog, slowly_refuse)
         is_checking.wait(PATIENCE_S)
-        second = module_variables._is_singleton(catalog, lambda _: False)
+        second = module_variables.is_singleton(catalog, lambda _: False)
         is_answered.set()
     assert (first.result(), second) == (True, True)

@@ -134,6 +134,11 @@ def test_an_unchanged_draft_keeps_its_approval(story, reviewer):
     assert story.effects == "text1 text1 text1"
 
 
+def has_ended(run, name):
+    """A task that has not been called yet is not open either."""
+    return any(task.name == name and task.state.is_final for dag in run.view().dags.values() for task in dag.tasks)
+
+
 def test_a_result_that_has_come_after_the_answer_does_not_hold_up_the_question(story):
     source = REVIEW.replace("REVIEWER", "review").replace("    for page", "    wait_for('go').result()\n    for page")
     story.start(source)
@@ -143,7 +148,7 @@ def test_a_result_that_has_come_after_the_answer_does_not_hold_up_the_question(s
     assert story.finish(go=True) is State.COMPLETED
     story.run = story.run.retry(again=["go"])
     story.reach("draft")
-    story.mesh.work_until(lambda: story.run.waits() and "review" not in open_tasks(story.run))
+    story.mesh.work_until(lambda: story.run.waits() and has_ended(story.run, "review"))
     assert (story.finish(go=True), story.effects) == (State.COMPLETED, "text1")
 
 
@@ -211,6 +216,8 @@ def test_a_repeated_call_may_need_the_start_of_the_review(story):
 QUOTES = """
 @task
 def quote(price):
+    if price > 30:
+        wait_for("go").result()
     return price
 
 @task
@@ -226,11 +233,15 @@ def root(folder, x):
 
 @pytest.mark.parametrize(("prices", "number"), [("10, 20, 31", 2), ("10, 20, 30, 40", 3)])
 def test_a_new_quote_only_needs_the_approval_of_its_own_order(story, prices, number):
+    """The new quote ends after all orders are called. Otherwise the caller may have used it for the later ones."""
     story.start(QUOTES)
     story.mesh.work_until(lambda: len(story.run.waits()) == 3)
     assert story.finish(ok0=True, ok1=True, ok2=True) is State.COMPLETED
     Path("flow.py").write_text(Path("flow.py").read_text().replace("10, 20, 30", prices))
     story.run = story.run.retry()
+    story.reach(f"order_{number + 1}")
+    story.run.send("go", True)
+    story.mesh.work_until(lambda: any(wait.about for wait in story.run.waits()))
     assert questions(story) == [f"order {number}"]
     assert story.finish(**{f"ok{number}": True}) is State.COMPLETED
 
@@ -286,13 +297,53 @@ def test_a_review_with_a_limit_that_the_draft_needs_asks_again(story):
     assert story.finish(go=True, ok=True) is State.COMPLETED
 
 
-@pytest.mark.parametrize(("old", "new"), [("draft(1,", "draft(2,"), ('f"text{', 'f"new{')])
-def test_a_changed_draft_that_starts_after_its_review_needs_a_new_approval(story, old, new):
-    source = REVIEW.replace("REVIEWER(folder).result()", "answer.result()")
-    publish(story, "", source.replace("    text = ", "    answer = review(folder)\n    text = "))
+LATE_DRAFT = """
+@task
+def root(folder, x):
+    answer = {reviewer}(folder)
+    wait_for("go").result()
+    text = draft(1, folder)
+    if answer.result():
+        act(folder, text.result()).result()
+"""
+GATED_REVIEW = """
+@task
+def gated_review(folder):
+    wait_for("begin").result()
+    return review(folder).result()
+"""
+DRAFT_CHANGES = [("draft(1,", "draft(2,"), ('f"text{', 'f"new{'), ("return page", "return -page")]
+
+
+def publish_late_draft(story, reviewer, old, new):
+    story.start(REVIEW.replace("REVIEWER", "review") + GATED_REVIEW + LATE_DRAFT.format(reviewer=reviewer))
+    story.run.send("go", True)
+    story.mesh.work_until(lambda: has_ended(story.run, "draft"))
+    if reviewer == "gated_review":
+        story.run.send("begin", True)
+    assert story.finish(ok=True) is State.COMPLETED
     Path("flow.py").write_text(Path("flow.py").read_text().replace(old, new))
-    story.run = story.run.retry()
+
+
+@pytest.mark.parametrize(("old", "new"), DRAFT_CHANGES)
+def test_a_changed_draft_that_starts_after_its_review_but_before_the_wait_needs_a_new_approval(story, old, new):
+    publish_late_draft(story, "gated_review", old, new)
+    story.run = story.run.retry(again=["begin"])
+    story.mesh.work_until(lambda: has_ended(story.run, "draft"))
+    story.run.send("begin", True)
+    story.mesh.work_until(lambda: "begin" not in open_tasks(story.run))
+    story.reach("ok")
     assert questions(story) == ["the draft"]
+
+
+@pytest.mark.parametrize("reviewer", ["review", "department"])
+@pytest.mark.parametrize(("old", "new"), [*DRAFT_CHANGES, ("", "")])
+def test_a_changed_draft_that_starts_after_the_kept_answer_of_its_review_is_reported(story, reviewer, old, new):
+    publish_late_draft(story, reviewer, old, new)
+    story.run = story.run.retry(again=["go"])
+    story.mesh.work_until(lambda: has_ended(story.run, reviewer))
+    assert story.finish(go=True) is State.COMPLETED
+    assert ("kept an approval beside a new result or other arguments of 'draft'" in story.warnings) == bool(old)
 
 
 FROM_FILE = """

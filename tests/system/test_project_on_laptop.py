@@ -6,6 +6,7 @@ import re
 import shlex
 import signal
 import subprocess
+import sys
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -446,6 +447,32 @@ def test_an_abandoned_run_holds_no_slots_and_replaces_no_newer_outputs(project):
     assert f"meshflow --connect {CONNECT} cancel" in project.run(command.replace("logs -f", "retry"), 2)
     assert "'out/a' is not replaced" in " ".join(project.run(command, 3).split())
     assert (project.folder / "out/a").read_text() == "new"
+
+
+def test_a_refused_retry_does_not_count_as_a_later_run(project):
+    gate, is_ready = copies_behind_gate(project)
+    project.write({"out/a": "older"})
+    command = interrupt(project, is_ready)
+    gate.touch()
+    assert "wait for its end" in " ".join(project.run(command.replace("logs -f", "retry"), 2).split())
+    project.run(command)
+    assert (project.folder / "out/a").read_text() == "old"
+
+
+def test_commands_get_the_package_of_the_laptop_and_not_a_checkout_at_its_path(project):
+    library = Project(project.far, "library")
+    python = f"{library.path}/env/bin/python"
+    site = f"env/lib/python{sys.version_info.major}.{sys.version_info.minor}/site-packages"
+    for host, gain in ((project.far.laptop, 2), (project.far.server, 1)):
+        host.run(sys.executable, "-m", "venv", "--without-pip", f"{library.path}/env")
+        library.write({"src/ownlab/__init__.py": "", "src/ownlab/__main__.py": f"print({gain})"}, host)
+        library.write({f"{site}/ownlab.pth": f"{library.path}/src"}, host)
+    project.script(f"pipeline = workflow(lambda: ShellTask('gain', '{python} -m ownlab >gain', outputs=['gain'])())")
+    project.run("run pipeline.py")
+    assert (project.folder / "gain").read_text() == "2\n"
+    library.write({"src/ownlab/__main__.py": "print(33)"})
+    project.run("run pipeline.py")
+    assert (project.folder / "gain").read_text() == "33\n"
 
 
 def test_a_run_waits_for_an_identical_one(project):

@@ -41,11 +41,12 @@ os._exit(0)
 def install(folder: Path) -> None:
     """cryptography needs a library that Wine 8 lacks; its one function has an older name."""
     python = folder / "python"
+    version = f"{sys.version_info.major}.{sys.version_info.minor}"  # A client needs that of the nodes.
     create = ["micromamba", "create", "-y", "-p", python, "--platform", "win-64", "-c", "conda-forge"]
-    subprocess.run([*create, "python=3.11"], check=True)
+    subprocess.run([*create, f"python={version}"], check=True)
     (setup := ConfigParser()).read(ROOT / "setup.cfg")
     wanted = [*setup["options"]["install_requires"].strip().splitlines(), "colorama"]
-    wheels = ["--platform", "win_amd64", "--python-version", "3.11", "--only-binary", ":all:", "--no-compile"]
+    wheels = ["--platform", "win_amd64", "--python-version", version, "--only-binary", ":all:", "--no-compile"]
     target = ["--target", python / "Lib/site-packages"]
     subprocess.run([sys.executable, "-m", "pip", "install", *target, *wheels, *wanted], check=True)
     (exports := folder / "exports.def").write_text("EXPORTS\nProcessPrng = advapi32.SystemFunction036\n")

@@ -100,6 +100,17 @@ def test_26_missing_input_raises_before_step_starts(make_volume: MakeVolume, run
     assert not started
 
 
+@pytest.mark.parametrize("command", ["echo > {folder}/x.txt", "true"])
+def test_the_error_says_if_a_step_has_written_its_output_past_its_working_folder(
+    tmp_path: Path, run: Run, command: str
+) -> None:
+    (folder := tmp_path / "project").mkdir()
+    task = ShellTask("task", command.format(folder=folder), outputs=["x.txt"], volume=Volume("project", str(folder)))
+    with pytest.raises(MissingFile) as caught:
+        run(task)
+    assert (f"{folder}/x.txt has changed meanwhile" in str(caught.value)) == (command != "true")
+
+
 def test_26_missing_output_raises_and_nothing_is_published(make_volume: MakeVolume, run: Run) -> None:
     volume = make_volume("disk")
     for missing in ("gone.txt", "gone/"):

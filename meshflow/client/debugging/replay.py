@@ -27,8 +27,10 @@ from meshflow.attempts import pipeline
 from meshflow.client.debugging.debug_host import DebugHost
 from meshflow.client.debugging.recorded_task import Caller, RecordedTask, Tell, listed
 from meshflow.client.debugging.stand_ins import LocalDocument, LocalSignals
+from meshflow.core.run.notes import sentences
 from meshflow.dependencies.check import differences, own_view
 from meshflow.dependencies.environment import variable_state
+from meshflow.dependencies.package_imports import importing_package
 from meshflow.dependencies.paths import CodeVersion
 from meshflow.dependencies.versions import Versions
 from meshflow.errors import MeshflowError, UsageError, WorkflowImportError
@@ -45,6 +47,7 @@ from meshflow.pickling import class_states, random_streams, run_data
 from meshflow.pickling.pickler import functions_by_value, unpickling_with
 from meshflow.protocol.dependencies import ABSENT, Dependency, Kind, changed_entries, reason_of
 from meshflow.protocol.needs import NO_NEEDS
+from meshflow.protocol.outcomes import Topic
 from meshflow.session.runs.results import unreadable
 from meshflow.sources import importer, module_state
 from meshflow.sources.script import current_folder
@@ -60,6 +63,7 @@ from meshflow.volumes.link_opener import link_opener
 from meshflow.volumes.recorded_files import Volumes
 from meshflow.volumes.volume import Volume
 
+_PACKAGE_TOPICS = (Topic.OWN_PACKAGE, Topic.PACKAGE_COPY)
 _READ = (Kind.MODULE, Kind.READ, Kind.LISTED, Kind.TREE, Kind.INPUT, Kind.INPUTS)
 
 
@@ -127,9 +131,18 @@ class Replay:
 
     def run(self) -> bytes:
         """Run the task, and return its pickled result."""
-        ended = pipeline.run(self.attempt, self.host)
+        try:
+            ended = pipeline.run(self.attempt, self.host)
+        finally:
+            self.tell_package_notes()
         assert isinstance(ended.value, bytes)
         return ended.value
+
+    def tell_package_notes(self) -> None:
+        """Warn if commands get other versions of editable packages than the run had."""
+        about_packages = [note for note in task_notes.pending.values() if note.topic in _PACKAGE_TOPICS]
+        for sentence in sentences(about_packages):
+            self._tell(f"warning: {sentence}")
 
     @property
     def rows(self) -> list[tuple[Any, ...]]:
@@ -216,7 +229,9 @@ def replaying(recorded: RecordedTask, caller: Caller, *, keeps_sources: bool = F
             run_folders.using(recorded.job.folders, run_folders.FolderAccess(link_opener(caller.folder_ticket)))
         )
         stack.callback(importer.activate, None)
-        importer.provider = importer.SnapshotProvider(lambda _: code, lambda: folder / "code")
+        importer.provider = importer.SnapshotProvider(
+            lambda _: code, lambda: folder / "code", importing_package=importing_package
+        )
         diversion.volume = Volume("debug", str(folder / "saved"))
         job_needs.granted = recorded.job.needs
         variables, library_settings = bundle.environment_and_settings()

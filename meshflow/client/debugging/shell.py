@@ -21,7 +21,9 @@ def open_shell(replay: Replay, tell: Tell) -> int:
     Raises: what the task raises before its first command.
     """
     with ExitStack() as stack:
-        return _run_shell(replay, prepare_commands(replay.attempt, replay.host, replay.stage, stack), tell)
+        prepared = prepare_commands(replay.attempt, replay.host, replay.stage, stack)
+        replay.tell_package_notes()
+        return _run_shell(replay, prepared, tell)
 
 
 def _run_shell(replay: Replay, prepared: Commands, tell: Tell) -> int:

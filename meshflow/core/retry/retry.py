@@ -365,7 +365,7 @@ class Retry:
         return answers
 
     def _refusal(self, why: str) -> NotRetryable:
-        return NotRetryable(f"run {self._old.run} ({self._old.name}) cannot be retried: {why}")
+        return _refusal(self._old, why)
 
     # --- what there was ---
 
@@ -408,9 +408,7 @@ class Retry:
                         pass
             since = batches[-1].seq + 1
         if not state.is_final:
-            raise self._refusal(
-                f"it is {state.value}; wait for its end, or end it first: meshflow cancel {self._old.run}"
-            )
+            raise _still_open(self._old)
         self._has_completed = state is State.COMPLETED
         has_failed_calls = any(note.topic is Topic.FAILED_CALLS for note in read_outcome(self._old).notes)
         if self._has_completed and not (self._revision or self._inspector or self._is_forcing or has_failed_calls):
@@ -853,3 +851,30 @@ def _without_notes(entry: C) -> C:
     """The notes of an earlier run are not told again."""
     outcome = read_outcome(entry)
     return with_outcome(entry, replace(outcome, notes=())) if outcome.notes else entry
+
+
+def require_end(old: RunRecord) -> Steps[None]:
+    """The requests that make sure that a run has ended. Its record may not contain the end yet.
+
+    Raises:
+        NotRetryable: the run goes on.
+    """
+    since = 0
+    while not old.state.is_final:
+        (answer,) = yield (ReadLog(old.run, since),)
+        if isinstance(answer, Refused):
+            raise _refusal(old, answer.reason)
+        batches = [batch for batch in answer if isinstance(batch, Batch)] if isinstance(answer, tuple) else []
+        if not batches:
+            raise _still_open(old)
+        if any(isinstance(entry, RunEnded) for batch in batches for entry in batch.entries):
+            return
+        since = batches[-1].seq + 1
+
+
+def _still_open(old: RunRecord) -> NotRetryable:
+    return _refusal(old, f"it is {old.state.value}; wait for its end, or end it first: meshflow cancel {old.run}")
+
+
+def _refusal(old: RunRecord, why: str) -> NotRetryable:
+    return NotRetryable(f"run {old.run} ({old.name}) cannot be retried: {why}")

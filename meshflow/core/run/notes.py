@@ -169,6 +169,10 @@ WORDINGS = {
         "steps may have expected the old content of outputs, which start empty: ",
         "to extend or keep a file, use a task without declared files; to replace it, let the step remove it first",
     ),
+    Topic.UNSENT_SETTING: Wording(
+        "called tasks do not get the changes that their callers have made to ",
+        "they run in other processes, so pass the values as arguments",
+    ),
     Topic.SHELL_VARIABLE: Wording(
         "tasks have read variables that only the submitter's shell has: ",
         "pass them as arguments or in env=, read them at the top of the script, or set them for the nodes",
@@ -185,6 +189,18 @@ WORDINGS = {
     Topic.OWN_DISK: Wording(
         "tasks have used files on the own disks of other hosts: ",
         "unless this is meant, move or link their folder into the project folder, or use a shared disk",
+    ),
+    Topic.OWN_PACKAGE: Wording(
+        "tasks may have imported another version of a package than was submitted: ",
+        "unless this is meant, submit again after an edit, or update or uninstall the package on that host",
+    ),
+    Topic.HIDDEN_RELEASE: Wording(
+        "programs have imported the code of the run instead of their own installation of ",
+        "to use the installed version, start the program with a ShellTask",
+    ),
+    Topic.PACKAGE_COPY: Wording(
+        "steps have imported copies of packages that use __file__: ",
+        "files outside a package are not beside its copy, so check the results, and pass such paths as arguments",
     ),
     Topic.REPLACED_HOST: Wording(
         "tasks have used the folder of a renamed or replaced host: ",

@@ -10,6 +10,7 @@ from meshflow.errors import UsageError
 from meshflow.fingerprints.digest import Describer
 from meshflow.fingerprints.fingerprint import Fingerprints
 from meshflow.fingerprints.module_state import SubmittedDescriber, variables_sent
+from meshflow.models import task_notes
 from meshflow.models.option_table import NODE
 from meshflow.models.task import BaseTask
 from meshflow.packing.bundles import Bundle
@@ -17,6 +18,7 @@ from meshflow.packing.call_context import call_context_of
 from meshflow.packing.environments import Environments, Setting
 from meshflow.protocol.graph import DagSpec, TaskSpec
 from meshflow.protocol.jobs import SingleJob
+from meshflow.protocol.outcomes import Note, Topic
 from meshflow.protocol.pools import own_queue
 from meshflow.protocol.profile import profile_of
 from meshflow.protocol.structs import replace
@@ -40,18 +42,19 @@ class CallSettings:
         self._own_name = self._environments._kind_of(caller)[0]
         self._own = Setting(self.profile.environment, self.profile.runs_functions)
 
-    def fingerprints(self, call: WiredCall) -> Fingerprints:
-        """New ones for each call, because the caller may have changed the values that are sent with the code."""
+    def describer(self, call: WiredCall) -> SubmittedDescriber:
+        """A new one for each call, because the caller may have changed the values that are sent with the code."""
         functions = [each for task in call.tasks for each in vars(task).values() if type(each) is FunctionType]
         unwrapped = [each for each in map(inspect.unwrap, functions) if type(each) is FunctionType]
         sent = {key for function in (*functions, *unwrapped) for key in variables_sent(function)}
-        return self._fingerprints(SubmittedDescriber(self._module_state, sent))
+        return SubmittedDescriber(self._module_state, sent)
 
     def cache_fingerprints(self) -> Fingerprints:
         """Those for the cache. They have the current state of the modules, because a miss does no harm."""
-        return self._fingerprints(Describer())
+        return self.fingerprints(Describer())
 
-    def _fingerprints(self, describer: Describer) -> Fingerprints:
+    def fingerprints(self, describer: Describer) -> Fingerprints:
+        """Those of called tasks."""
         return Fingerprints.for_calls(self._digests, lambda task: self.setting_of(task).digest, describer)
 
     def complete_steps(self, call: WiredCall) -> None:
@@ -111,3 +114,8 @@ class CallSettings:
             is_stored_for_caller=is_stored and not is_kept,
             has_large_arguments=has_data,
         )
+
+
+def note_unsent_change(name: str) -> None:
+    """The caller has changed this variable or setting, and its called tasks do not get the change."""
+    task_notes.add(Note(Topic.UNSENT_SETTING, name))

@@ -50,7 +50,7 @@ class EarlierOrder:
             return replace(
                 facts,
                 lacks_setup=is_at_setup and not facts.may_undo,
-                earlier_turn=self._replaced_turn(name),
+                earlier_turn=self.replaced_turn(name),
                 is_added=not facts.may_undo,
             )
         has_no_subject = earlier.wait is not None and not earlier.wait.about
@@ -65,7 +65,7 @@ class EarlierOrder:
             has_other_reads=has_other_variables or earlier.read_digest not in ("", facts.read_digest),
         )
 
-    def _replaced_turn(self, name: str) -> int:
+    def replaced_turn(self, name: str) -> int:
         """A new call stands for the only earlier call of its task, unless that was made again."""
         calls = self._by_name.get(name, ())
         return calls[0].turn if len(calls) == 1 and calls[0].site not in self._keys else 0

@@ -18,6 +18,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from pathlib import Path
+from types import ModuleType
 
 from meshflow.attempts.run_client import CACHE, RunClient
 from meshflow.dependencies.observer import observer
@@ -124,7 +125,7 @@ class NodeLink:
         """The tasks from the node, one after the other, with the values that arrive in files. Ends when the node has no
         more tasks for this process."""
         importer.provider = importer.SnapshotProvider(
-            self._fetch_code, code_folder.path, observer.paused, code_folder.spare_path
+            self._fetch_code, code_folder.path, observer.paused, code_folder.spare_path, _importing_package
         )
         manager_proxies.runs_tasks = True
         run_data.fetch_for_task = self._fetch_data
@@ -585,3 +586,10 @@ class TaskClient(RunClient):
         if reply.error:
             raise StoreUnavailable(reply.error)
         return reply.answers[0]
+
+
+def _importing_package(module: ModuleType, snapshot: importer.ActiveSnapshot) -> AbstractContextManager[object]:
+    with observer.paused():
+        from meshflow.dependencies.package_imports import importing_package  # Few runs need it.
+
+    return importing_package(module, snapshot)

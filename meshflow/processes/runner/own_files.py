@@ -9,10 +9,13 @@ from collections.abc import Iterable
 from functools import lru_cache
 
 from meshflow.dependencies import states
+from meshflow.dependencies.editable_installs import EditableInstalls, is_submitter_file
 from meshflow.dependencies.paths import dependency_name
+from meshflow.interpreter import misfit
 from meshflow.protocol.dependencies import ABSENT, FOLDER, Dependency, Kind, decode
 from meshflow.protocol.member import is_client_name
 from meshflow.protocol.outcomes import Note, Topic
+from meshflow.protocol.profile import profile_of
 from meshflow.system import file_systems
 from meshflow.volumes import run_folders
 
@@ -119,6 +122,28 @@ def disk_notes(record: bytes, folders: Iterable[str], submitter: str) -> list[No
         return is_client_name(submitter) and _may_mean_client(used)
 
     return _notes(Topic.OWN_DISK, host, filter(is_data, outside))
+
+
+def package_notes(record: bytes, submitter: str) -> list[Note]:
+    """The notes for a task that has used another host's installation of a package that the `submitter` has installed in
+    editable mode. The run has not sent it, or a program that the task has started by itself has not got it."""
+    profile = profile_of(misfit.profile)
+    if profile.shell is None or not profile.shell.editable or profile.environment is not None:
+        return []
+    found = decode(record)
+    if found.host == submitter:
+        return []
+    installs = EditableInstalls(misfit.python_for_programs())
+    imported = {each.name for each in found.dependencies if each.kind is Kind.PACKAGE and not each.detail}
+    read = [each.name for each in found.dependencies if each.kind is Kind.READ]
+
+    def is_used(top: str) -> bool:
+        if installs.has_ordinary_install(top):
+            return top in imported
+        places = [each for each in installs.places_of(top) if not is_submitter_file(each)]
+        return any(path.startswith((f"{place}/", place + _MODULE)) for place in places for path in read)
+
+    return [Note(Topic.OWN_PACKAGE, f"{top} on {found.host}") for top in filter(is_used, profile.shell.editable)]
 
 
 def configured_notes(paths: Iterable[str], folders: Iterable[str], *, sees_project: bool) -> list[Note]:

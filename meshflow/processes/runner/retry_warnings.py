@@ -1,11 +1,23 @@
 """Compares the calls of the running task with those that it has made before a retry, and warns of their effects."""
 
+from collections.abc import Iterator
+from typing import NamedTuple
+
 from meshflow.interpreter import byte_code
 from meshflow.processes.runner.call_describer import CallDescriber
 from meshflow.processes.runner.call_roles import Checkpoint
 from meshflow.processes.runner.ended_calls import EndedCalls
 from meshflow.processes.runner.kept_sequence import KeptSequence
 from meshflow.protocol.outcomes import Note, Topic
+
+
+class _MadeCall(NamedTuple):
+    """A call of this attempt, with the turns that it had before the retry (`EarlierCall`)."""
+
+    name: str
+    key: str
+    turn: int
+    answer_turn: int
 
 
 class RetryWarnings:
@@ -20,6 +32,8 @@ class RetryWarnings:
         """The key of the latest call that is a wait, or had one below it."""
         self._new_after_answer: dict[tuple[str, str], None] = {}
         """The names of the new calls, each with that key."""
+        self._since_review: list[_MadeCall] = []
+        """The first call that had a wait below it, and all later ones."""
         self._known: dict[str, Checkpoint] = {}
         """The keys of the calls that had cleaned up before the retry, with their places."""
 
@@ -29,6 +43,10 @@ class RetryWarnings:
         earlier = self._ends.earlier.call_at(site)
         if earlier is not None and earlier.answer_turn:
             self._last_answer = key
+            self._since_review.append(_MadeCall(name, key, earlier.turn, earlier.answer_turn))
+        elif self._since_review:
+            turn = self._ends.earlier.replaced_turn(name) if earlier is None else earlier.turn
+            self._since_review.append(_MadeCall(name, key, turn, 0))
         if earlier is None:
             self._has_new |= may_undo
             if self._ends.earlier.calls:
@@ -61,7 +79,18 @@ class RetryWarnings:
         names = earlier.renewed_before_answer(self._is_kept)
         left_out = earlier.names_left_out()
         names += [name for name, answer in [*self._new_after_answer] if name in left_out and self._is_kept(answer)]
+        names += self._renewed_after_review()
         return [Note(Topic.KEPT_APPROVAL, repr(name), name) for name in names[:1]]
+
+    def _renewed_after_review(self) -> Iterator[str]:
+        """The names of the calls that had ended before the kept answer below an earlier call, and are not kept. The
+        owner holds such an answer only for the calls that it knows by then (`core/run/judged_calls.py`)."""
+        answer_turn = 0
+        for call in [*self._since_review]:
+            if self._is_kept(call.key):
+                answer_turn = max(answer_turn, call.answer_turn)
+            elif not call.answer_turn and 0 < call.turn < answer_turn:
+                yield call.name
 
     def _is_kept(self, key: str) -> bool:
         end = self._ends.by_key.get(key)

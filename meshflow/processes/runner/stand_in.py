@@ -125,13 +125,12 @@ class StandIn:
 
     def forget_listing(self) -> None:
         """A listing of the stand-in itself is no use."""
-        with suppress(OSError):
-            status = _stat(self.path)
-            if status.st_atime_ns:
-                os.utime(self.path, ns=(0, status.st_mtime_ns))
+        _forget_listing(self.path)
 
     def forget_lookups(self) -> None:
-        """Between two tasks, MeshFlow itself looks at the names."""
+        """Between two tasks, MeshFlow itself looks at the names. A step may also have listed a folder."""
+        for folder in self._folders:
+            _forget_listing(folder)
         if self.has_lookups():
             for name in self._followed_names():
                 _reset_times(f"{self.path}/{name}")
@@ -141,6 +140,13 @@ class StandIn:
         """Remove it, with all that discarded attempts have written."""
         self.is_removed = True
         shutil.rmtree(self.root, ignore_errors=True)
+
+
+def _forget_listing(folder: str) -> None:
+    with suppress(OSError):
+        status = _stat(folder)
+        if status.st_atime_ns:
+            os.utime(folder, ns=(0, status.st_mtime_ns))
 
 
 def _reset_times(path: str) -> None:

@@ -12,6 +12,7 @@ from meshflow.dependencies import states
 from meshflow.dependencies.observer import observer
 from meshflow.errors import MeshflowError
 from meshflow.ids import RunId, workflow_of
+from meshflow.interpreter import misfit
 from meshflow.packing.bundles import Bundle
 from meshflow.processes.runner import task_folders
 from meshflow.processes.runner.folder_note import may_name, missing_paths
@@ -23,6 +24,7 @@ from meshflow.protocol.directives import Start
 from meshflow.protocol.graph import WorkflowSpec
 from meshflow.protocol.jobs import SingleJob
 from meshflow.protocol.outcomes import Cause, ErrorInfo, Note, Outcome
+from meshflow.protocol.profile import profile_of
 from meshflow.protocol.project import READ_ON_IMPORT, Project, behind_stand_ins
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import GetBlob
@@ -91,6 +93,8 @@ class StartFolder:
                 states.unseen_names = self._names_of_project(job, client)
                 self.settings = _settings_in(folder, states.unseen_names)
         states.is_in_project = self.guard is not None or bool(self.project_path)
+        states.is_on_other_host = self.is_on_other_host
+        states.seen_project = self.project_path
         bundle.enters_folder = self.guard is None and start is not Start.NODE_FOLDER
         self._state.move_to(folder)
         self._entered = bundle, start, job.attempt.run
@@ -174,7 +178,7 @@ class StartFolder:
     def own_file_notes(self, ended: AttemptEnd, configured_paths: Collection[str], *, is_staged: bool) -> list[Note]:
         """The notes for a task that `is_on_other_host`, if it has used the own disk of that host."""
         record = ended.dependencies
-        if self.project is None or not (configured_paths or may_name(record, "/")):
+        if self.project is None or not (configured_paths or may_name(record, "/") or _may_use_editable(record)):
             return []
         from meshflow.processes.runner import own_files  # Only other hosts need it.
 
@@ -186,7 +190,8 @@ class StartFolder:
         notes += own_files.configured_notes(configured_paths, folders, sees_project=bool(self.project_path))
         if is_in_node_folder and not is_staged and may_have(record, Kind.CWD):  # Relative paths have their own note.
             folders.append(self.node_folder)
-        return notes + own_files.disk_notes(record, folders, self.project.folders[0].host)
+        submitter = self.project.folders[0].host
+        return notes + own_files.disk_notes(record, folders, submitter) + own_files.package_notes(record, submitter)
 
     def is_missing_from_project(self, error_text: str) -> bool:
         """Whether a task that has failed in the project with this text would find its file in the node's folder."""
@@ -236,3 +241,8 @@ def _names_on_client(path: str) -> list[str]:
     listing = Dependency(Kind.LISTED, path)
     link = None if run_folders.active is None else run_folders.active.link_for(listing)
     return [] if link is None else link.state_of(listing).splitlines()
+
+
+def _may_use_editable(record: bytes) -> bool:
+    shell = profile_of(misfit.profile).shell
+    return shell is not None and bool(shell.editable) and may_have(record, Kind.PACKAGE)

@@ -20,6 +20,7 @@ from meshflow.attempts.attempt import AttemptEnd, TaskAttempt
 from meshflow.dependencies.observer import observer
 from meshflow.errors import RequestFailed, TaskFailed
 from meshflow.fingerprints.fingerprint import Fingerprints
+from meshflow.fingerprints.unsent_changes import UnsentChanges
 from meshflow.ids import workflow_of
 from meshflow.models.action import Action
 from meshflow.models.dag_uses import may_inspect
@@ -32,7 +33,7 @@ from meshflow.processes.runner.call_describer import CallDescriber
 from meshflow.processes.runner.call_errors import error_of
 from meshflow.processes.runner.call_requests import CallRequests, Identity
 from meshflow.processes.runner.call_roles import Block, Checkpoint, Role, is_last_call_of, role_of_call
-from meshflow.processes.runner.call_settings import CallSettings
+from meshflow.processes.runner.call_settings import CallSettings, note_unsent_change
 from meshflow.processes.runner.caller_termination import exit_if_orphaned, is_in_call_code
 from meshflow.processes.runner.elapsed_time import condition_on_elapsed_time, use_of_elapsed_time
 from meshflow.processes.runner.ended_calls import EndedCalls
@@ -119,8 +120,10 @@ class TaskCaller:
         self._awaited: dict[object, AwaitedCalls] = {}
         self._awaited_keys: set[str] = set()
         self._forwarded = ""
-        self._describer = CallDescriber(task)
+        describer = CallDescriber(task)
+        self._describer = describer
         self._retry_warnings = RetryWarnings(self._ends, self._describer)
+        self._unsent = UnsentChanges(lambda: describer.own_functions, note_unsent_change)
         self._task_code = code_of(task)
         self._deferred = DeferredCalls()
         self._library_deadline = ""
@@ -251,8 +254,11 @@ class TaskCaller:
         data = run_data.RunData()
         with self._lock, _unobserved(), run_data.collected(data):
             self._settings.complete_steps(call)
-            fingerprints = self._settings.fingerprints(call)
+            describer = self._settings.describer(call)
+            fingerprints = self._settings.fingerprints(describer)
             identity = self._requests.identify(call, fingerprints)
+            if not call.is_wait:
+                self._unsent.check_call(describer)
             pack = partial(self._pack, call, identity, fingerprints, role)
             if not is_deferred:
                 return partial(self._find_or_start, call, role, identity, pack, data)
@@ -590,6 +596,8 @@ class TaskCaller:
         if self._replay is not None and self._owner.refusal is None:
             self._replay.finish(has_returned=ended.state is State.COMPLETED)
         self._warn_of_retry(has_returned=ended.state is State.COMPLETED)
+        with _unobserved():
+            self._unsent.finish()
         if ended.state is State.COMPLETED:
             self._warn_of_leftovers()
             ended = self._with_kept_calls(ended)

@@ -92,11 +92,21 @@ def _inspect(mesh: Mesh, host: str, wanted: Sequence[Dependency]) -> dict[Depend
 
 
 def folders_at(mesh: Mesh, path: str) -> Iterator[BoundFolder]:
-    """The folders that other hosts have at this path, beginning with the nearest host."""
+    """The folders that other hosts have at this path, beginning with the nearest host.
+
+    Raises:
+        VolumeFailed: no host has answered.
+    """
     nodes = {each.host: each for each in mesh.living() if not each.is_keeper}
     nearest = nodes.pop(mesh.nearest_host(), None)
     unseen = FolderIdentity(os.fsencode(path), "")
+    ask_group = partial(mesh.ask_each, ask=lambda _, number: AskFolder(number, unseen))
+    is_answered = nearest is None and not nodes
     for group in ([nearest] if nearest else [], [*nodes.values()][:_MAX_ASKED]):
-        for answer in mesh.ask_each(group, lambda _, number: AskFolder(number, unseen)).values():
+        answers = ask_group(group) or ask_group(group)  # Silence of all is rather a break of the own connection.
+        is_answered |= bool(answers)
+        for answer in answers.values():
             if isinstance(answer, FolderAnswer) and answer.own is not None:
                 yield BoundFolder(answer.own, answer.own.host)
+    if not is_answered:
+        raise VolumeFailed(f"no host answered the request for the folder {path}; check the connection, and try again")

@@ -427,6 +427,19 @@ class Mesh:
                 link.close()
         return {member.id: answers[member.id] for member in members if member.id in answers}
 
+    def ask_current_first(
+        self, members: Sequence[Member], ask: Callable[[Member, int], Message]
+    ) -> dict[NodeId, Message]:
+        """As `ask_each`. If only the current node is asked, its link is tried first, because a new one costs several
+        round trips. So the request may arrive twice."""
+        link = self._link
+        if link is not None and len(members) == 1 and self._address in members[0].addresses:
+            number = self._next_number()
+            link.send(ask(members[0], number))
+            if (answer := self._answer(link, number)) is not None:
+                return {members[0].id: answer}
+        return self.ask_each(members, ask)
+
     def _collect(self, links: dict[NodeId, Link], number: int, answers: dict[NodeId, Message], wait_s: float) -> None:
         """Close and remove the links that answer or fail in time. They take turns, because a link chooses its key and
         address only while it is listened to."""

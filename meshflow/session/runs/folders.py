@@ -355,7 +355,8 @@ class _Search:
     def _ask(
         self, nodes: Sequence[Member], own: FolderIdentity | None, *, marks: bool = False
     ) -> dict[str, FolderAnswer]:
-        answers = self._mesh.ask_each(nodes, lambda _, number: AskFolder(number, own or self._unseen, may_mark=marks))
+        identity = own or self._unseen
+        answers = self._mesh.ask_current_first(nodes, lambda _, number: AskFolder(number, identity, may_mark=marks))
         found = {each.host: answers.get(each.id) for each in nodes}
         return {host: each for host, each in found.items() if isinstance(each, FolderAnswer) and not each.problem}
 

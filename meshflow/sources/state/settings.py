@@ -11,7 +11,7 @@ Invariants:
 
 import logging
 import sys
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import cache, partial
 from typing import Any
@@ -233,6 +233,8 @@ _replaced: dict[str, Values] = {}
 """The values that the applied settings have replaced, by row."""
 undo: dict[object, Callable[[], object]] = {}
 """The functions that undo what the running task has set."""
+_before_task: dict[str, Values] = {}
+"""The settings that the rows in `undo` had."""
 
 
 def install_task_hooks(is_task_running: Callable[[], bool]) -> None:
@@ -245,7 +247,8 @@ def install_task_hooks(is_task_running: Callable[[], bool]) -> None:
 
     def on_import(group: SettingGroup, module: Any) -> None:
         def saved() -> Callable[[], None]:
-            return partial(_restore, group.name, _read(group.name))
+            _before_task[group.name] = _read(group.name)
+            return partial(_restore, group.name, _before_task[group.name])
 
         if group.name in _loaded:
             for path in group.setters:
@@ -318,6 +321,14 @@ def _apply_group(name: str) -> None:
 def _apply_seed(name: str) -> None:
     seed = _applied.get(f"{_SEED} {name}")
     random_streams.register_global(name, None if seed is None else pickler.loads(seed))
+
+
+def changed_by_task(skipped: Container[str]) -> list[str]:
+    """The names of the rows whose settings the running task has changed, apart from logging and the like."""
+    names = [name for name in [*_before_task] if name in undo and name not in skipped]
+    return [
+        name for name in names if not _loaded[name][0].is_host_owned and _differences(_before_task[name], _read(name))
+    ]
 
 
 def undo_all() -> bool:

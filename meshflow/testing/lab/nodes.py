@@ -8,6 +8,7 @@ import select
 import socket
 import subprocess
 import time
+from collections import deque
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -23,6 +24,8 @@ PORT = 7411
 _PORT_STEP = 10
 _RESERVED_PORTS = (20_000, 32_000)
 """Ports below the range from which Linux chooses free ports."""
+_recent_ports: deque[int] = deque(maxlen=1000)
+"""Their nodes may not listen yet."""
 
 _TOGETHER = 4
 """The nodes that start at a time. Many more would leave no CPU to those that run, which would then seem dead."""
@@ -175,5 +178,8 @@ def free_port() -> int:
     that starts later, or again."""
     while True:
         port = random.randrange(*_RESERVED_PORTS)
+        if port in _recent_ports:
+            continue
         with suppress(OSError), socket.create_server(("127.0.0.1", port)):
+            _recent_ports.append(port)
             return port

@@ -65,6 +65,13 @@ def test_other_work_is_no_use(stand_in, command):
     assert use_by("cat gain.txt", stand_in) is not None
 
 
+@pytest.mark.parametrize("command", ["echo *", "echo ../*", "echo ../../../*"])
+def test_a_listing_by_an_earlier_task_is_forgotten(stand_in, command):
+    assert use_by(command, stand_in) is not None
+    stand_in.forget_lookups()
+    assert stand_in.use() is None
+
+
 def test_a_name_can_be_added_without_counting_as_a_use(stand_in):
     stand_in.add(["later.txt"])
     assert stand_in.use() is None
