@@ -15,7 +15,7 @@ import textwrap
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from statistics import median
-from typing import Any
+from typing import Any, NamedTuple
 
 from benchmarks.measure import RESULTS, ROOT, shown
 from benchmarks.plot import Bars, draw_bars
@@ -32,25 +32,67 @@ _SCHEDULER_REWRITTEN_AT = "2026-12-31T02:53:43Z"
 
 _LEGEND = "Each cell has the median of n samples and their range, or with n=1 a single value."
 
-_HEADLINES = (
-    ("real_work", "real run", OURS, "One host: six small tasks with pandas, SciPy and scikit-learn"),
-    ("real_work", "real run", f"{OURS} warm", "One host: the same as a warm run"),
-    ("real_work", "200 frames of 8 MB", OURS, "One host: correct and sum 200 images of 8 MB"),
-    ("real_work", "3 GB to the next task", OURS, "One host: a task passes an array of 3 GB to the next task"),
-    ("real_work", "3 GB to the program", OURS, "One host: a task returns an array of 3 GB to your script"),
-    ("four_hosts", "32 pairs", OURS, "Four hosts: create 64 arrays of 8 MB, and combine them in pairs"),
-    ("four_hosts", "tree of 64", OURS, "Four hosts: create 64 arrays of 8 MB, and add them all up"),
-    ("four_hosts", "1 GB to the program", OURS, "Four hosts: a task returns an array of 1 GB to your script"),
-)
-"""The question, row and MeshFlow's column of each line in the README, and a title that needs no method."""
 
+class _Headline(NamedTuple):
+    """A row in the README."""
+
+    title: str
+    """It needs no method."""
+    question: str
+    figures: tuple[str | None, ...]
+    """The name of the figure in each column, or None if that system was not measured."""
+
+
+class _Comparison(NamedTuple):
+    """A table in the README."""
+
+    heading: str
+    unit: str
+    systems: tuple[str, ...]
+    rows: tuple[_Headline, ...]
+
+
+def _with_dask_and_ray(question: str, row: str, title: str, ours: str = OURS) -> _Headline:
+    return _Headline(title, question, tuple(f"time: {system}, {row}" for system in (ours, "Dask", "Ray")))
+
+
+def _with_far_node(work: str, title: str) -> _Headline:
+    return _Headline(title, "far_node", (f"{work}, {OURS} with the far node", f"{work}, Dask with the far node", None))
+
+
+_MODEL_SYSTEMS = (OURS, "multiprocessing.Pool", "Ray Data")
+
+
+def _with_model(work: str, title: str) -> _Headline:
+    return _Headline(title, "models", tuple(f"time: {work}, {system}" for system in _MODEL_SYSTEMS))
+
+
+_WORK = (
+    _with_dask_and_ray("real_work", "real run", "One host: six small tasks with pandas, SciPy and scikit-learn"),
+    _with_dask_and_ray("real_work", "real run", "One host: the same as a warm run", f"{OURS} warm"),
+    _with_dask_and_ray("real_work", "200 frames of 8 MB", "One host: correct and sum 200 images of 8 MB"),
+    _with_dask_and_ray("real_work", "3 GB to the next task", "One host: pass an array of 3 GB to the next task"),
+    _with_dask_and_ray("real_work", "3 GB to the program", "One host: return an array of 3 GB to your script"),
+    _with_dask_and_ray("four_hosts", "32 pairs", "Four hosts: combine 64 new arrays of 8 MB in pairs"),
+    _with_dask_and_ray("four_hosts", "tree of 64", "Four hosts: add up 64 new arrays of 8 MB"),
+    _with_dask_and_ray("four_hosts", "1 GB to the program", "Four hosts: return an array of 1 GB to your script"),
+    _with_far_node("300 tasks of 20 ms", "With a far node: 300 tasks of 20 ms"),
+    _with_far_node("12 values of 8 MB and a merge", "With a far node: merge 12 values of 8 MB"),
+)
+_MODELS = (_with_model("20,000 texts", "Embed 20,000 texts"), _with_model("2,000 images", "Classify 2,000 images"))
 _LOOPS = {
     OURS: f"{OURS}, a round with a task",
     "DBOS step": "DBOS on SQLite, a round with a step",
     "DBOS child workflow": "DBOS on SQLite, a round with a child workflow",
     "Temporal": "Temporal, a round with an activity",
 }
-"""The figures of `durable_loop` in the README, by column."""
+_LOOP = _Headline("One round of a loop that survives a crash", "durable_loop", tuple(_LOOPS.values()))
+
+_COMPARISONS = (
+    _Comparison("Seconds; less is better", "s", (OURS, "Dask", "Ray"), _WORK),
+    _Comparison("Seconds", "s", _MODEL_SYSTEMS, _MODELS),
+    _Comparison("Milliseconds", "ms", tuple(_LOOPS), (_LOOP,)),
+)
 
 _MS_IN = {"ms": 1, "s": 1000}
 
@@ -120,26 +162,29 @@ class _Origins:
 def headlines() -> str:
     """The times of some rows, with the best one of each in bold."""
     origins = _Origins(lambda origin: f"Measured at commit {origin['commit']} on {origin['machine']['processor']}.")
-    lines = ["| Seconds; less is better | MeshFlow | Dask | Ray |", "|---|---:|---:|---:|"]
-    for question, row, ours, title in _HEADLINES:
-        names = [f"time: {system}, {row}" for system in (ours, "Dask", "Ray")]
-        lines.append(_headline(title, _result(question), names, "s", origins))
-    lines += ["", f"| Milliseconds | {' | '.join(_LOOPS)} |", "|---|" + "---:|" * len(_LOOPS)]
-    title = "One round of a loop that survives a crash"
-    lines.append(_headline(title, _result("durable_loop"), [*_LOOPS.values()], "ms", origins))
-    return "\n".join([*lines, "", origins.caption()]) + "\n"
+    lines = []
+    for comparison in _COMPARISONS:
+        lines.append(f"| {comparison.heading} | {' | '.join(comparison.systems)} |")
+        lines.append("|---|" + "---:|" * len(comparison.systems))
+        lines += [_headline(row, comparison.unit, origins) for row in comparison.rows]
+        lines.append("")
+    return "\n".join([*lines, origins.caption()]) + "\n"
 
 
-def _headline(title: str, result: dict[str, Any], names: list[str], unit: str, origins: _Origins) -> str:
+def _headline(row: _Headline, unit: str, origins: _Origins) -> str:
+    result = _result(row.question)
     by_name = {each["name"].replace(" distributed", ""): each for each in result["figures"]}
-    figures = [by_name[name] for name in names]
-    samples = [[value * _MS_IN[each["unit"]] / _MS_IN[unit] for value in each["values"]] for each in figures]
-    best = min(map(median, samples))
-    cells = [
-        _cell(values, "{:.3g}".format, is_bold=median(values) == best) + origins.mark(figure, result)
-        for figure, values in zip(figures, samples, strict=True)
-    ]
-    return f"| {title} | {' | '.join(cells)} |"
+    figures = {name: by_name[name] for name in row.figures if name is not None}
+    samples = {
+        name: [value * _MS_IN[figure["unit"]] / _MS_IN[unit] for value in figure["values"]]
+        for name, figure in figures.items()
+    }
+    best = min(map(median, samples.values()))
+    cells = {
+        name: _cell(values, "{:.3g}".format, is_bold=median(values) == best) + origins.mark(figures[name], result)
+        for name, values in samples.items()
+    }
+    return f"| {row.title} | {' | '.join('-' if name is None else cells[name] for name in row.figures)} |"
 
 
 def _cell(values: Sequence[float], show: Callable[[float], str], *, is_bold: bool = False) -> str:
