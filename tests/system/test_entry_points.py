@@ -215,6 +215,8 @@ def check_same(project: Project, run: RunHandle, way: str) -> None:
 
 @pytest.mark.parametrize("way", [name for name in vars(Project) if name.startswith("by_")])
 def test_results_cache_explain_debug_and_retry_are_the_same(project: Project, way: str) -> None:
+    if way == "by_function":  # If it made the cached result itself, that would depend on the whole helper too.
+        finish(project.by_client())
     check_same(project, getattr(project, way)(), way)
 
 
