@@ -62,7 +62,7 @@ def _report_result(run: "RunHandle", view: "RunView", path: Path | None, output:
         hint(f"warning: the large result of {missing[0]}{more} was not kept; persist=True on a task keeps it")
     is_complete = view.is_whole
     if path is not None and view.state is State.COMPLETED and not is_complete:
-        hint(f"note: {path} was not written, because --only has left out tasks")
+        hint(f"note: {path} was not written, because --only left out tasks")
     if output == "text" and not (is_printed and work_of(view).is_needless):
         list_files(run, view)
         if len(made) > 1:

@@ -378,7 +378,7 @@ def test_status_of_run_shows_start_time_and_duration(run: Run) -> None:
 def test_status_of_a_completed_run_has_its_notes(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     assert "note:" not in run("status", "simple").stdout
     monkeypatch.setattr(RunView, "task_notes", (Note(Topic.FAILED_CALLS, "errors"),))
-    assert "\nnote: some calls have raised errors; " in run("status", "simple").stdout
+    assert "\nnote: some calls raised errors; " in run("status", "simple").stdout
 
 
 def test_result_takes_the_task_as_a_second_argument(run: Run) -> None:

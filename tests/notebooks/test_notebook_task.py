@@ -249,4 +249,6 @@ def test_run_is_told_of_a_notebook_that_was_edited_after_its_submission(run: Run
     write(tmp_path / "x.ipynb", now)
     task_notes.take()
     run(task)
-    assert ("other code than was submitted: x.ipynb;" in "".join(notes.sentences(task_notes.take()))) == ("2" in now)
+    assert ("changed after they were submitted: x.ipynb;" in "".join(notes.sentences(task_notes.take()))) == (
+        "2" in now
+    )

@@ -343,7 +343,7 @@ def test_a_changed_draft_that_starts_after_the_kept_answer_of_its_review_is_repo
     story.run = story.run.retry(again=["go"])
     story.mesh.work_until(lambda: has_ended(story.run, reviewer))
     assert story.finish(go=True) is State.COMPLETED
-    assert ("kept an approval beside a new result or other arguments of 'draft'" in story.warnings) == bool(old)
+    assert ("kept an approval despite a new result or different arguments of 'draft'" in story.warnings) == bool(old)
 
 
 FROM_FILE = """
@@ -401,7 +401,7 @@ def test_a_wait_that_begins_before_a_changed_draft_is_reported(story):
     assert story.finish(ok=True) is State.COMPLETED
     Path("in").write_text("BB")
     assert story.retry() is State.COMPLETED
-    assert "kept an approval beside a new result or other arguments of 'draft'" in story.warnings
+    assert "kept an approval despite a new result or different arguments of 'draft'" in story.warnings
 
 
 def test_one_of_several_waits_can_be_asked_again(story):
@@ -562,7 +562,7 @@ def test_a_kept_answer_that_releases_a_call_with_other_arguments_is_reported(sto
     fail_at_third_invoice(story, "'abc'")
     Path("flow.py").write_text(Path("flow.py").read_text().replace("pay(name, folder).r", "pay('b', folder).r"))
     assert story.retry("in 'abc'", "in 'a'") is State.COMPLETED
-    assert "has kept an approval beside a new result or other arguments of 'pay'" in story.warnings
+    assert "kept an approval despite a new result or different arguments of 'pay'" in story.warnings
 
 
 ONCE = """

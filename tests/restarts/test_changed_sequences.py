@@ -69,7 +69,7 @@ def test_a_call_that_is_kept_after_changed_ones_is_reported(story, body, positio
 
 
 def test_a_call_that_is_left_out_is_reported(story):
-    assert "another path than the earlier attempt, which had called 'move'" in retried(story, OPTIONAL, "[1]")
+    assert "a different path than the earlier attempt, which had called 'move'" in retried(story, OPTIONAL, "[1]")
 
 
 @pytest.mark.parametrize(
@@ -85,7 +85,7 @@ def test_a_call_that_is_left_out_is_reported(story):
     ],
 )
 def test_calls_that_changed_ones_have_not_influenced_are_kept_quietly(story, body, positions):
-    assert "has kept calls" not in retried(story, body, positions)
+    assert "kept calls, although" not in retried(story, body, positions)
 
 
 @pytest.mark.parametrize(

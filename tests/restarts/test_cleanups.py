@@ -50,7 +50,7 @@ def test_a_cancelled_run_ends_although_its_cleanup_does_not(story):
     story.reach("never")
     story.run.cancel()
     assert story.finish() is State.CANCELLED
-    assert "has not waited for the clean-up" in story.warnings
+    assert "did not wait for the clean-up" in story.warnings
 
 
 INDIRECT = """
@@ -172,7 +172,7 @@ def test_a_failed_cleanup_is_reported(story, end):
     story.reach("never")
     getattr(story.run, end)()
     story.finish()
-    assert "a clean-up has failed: 'decline'" in story.warnings
+    assert "a clean-up failed: 'decline'" in story.warnings
 
 
 OVERTAKING = """

@@ -273,7 +273,7 @@ def test_a_cancelled_workflow_cleans_up_unless_its_run_is_cancelled(story, call,
     actions.get(action, lambda: story.run.send("go", 1))()
     story.finish()
     assert story.effects == ("cool close" if action == "cancel" else "cool warm close")
-    assert ("not waited for the clean-up" in story.warnings) == (action == "cancel")
+    assert ("not wait for the clean-up" in story.warnings) == (action == "cancel")
 
 
 SLOW_TO_STOP = """
@@ -305,7 +305,7 @@ def test_a_cleanup_that_is_the_first_call_of_a_cancelled_task_is_reported(story)
     story.start(source + ORDER.format(retries=0, inner="pass", body=body))
     story.mesh.work_until(lambda: story.effects == "expose")
     assert story.finish(go=1) is State.COMPLETED
-    assert "has not waited for the clean-up of 'expose'" in story.warnings
+    assert "did not wait for the clean-up of 'expose'" in story.warnings
 
 
 def test_the_cleanup_of_a_called_workflow_waits_for_its_running_task_in_a_stopping_run(story):

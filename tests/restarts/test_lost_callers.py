@@ -13,7 +13,7 @@ def root(folder, x):
     finally:
         act(folder, "close").result()
 """
-SKIPPED = "tasks have died, and may not have cleaned up: 'root'"
+SKIPPED = "tasks died, and may not have cleaned up: 'root'"
 
 
 def kill_worker(story):

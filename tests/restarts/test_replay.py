@@ -54,7 +54,7 @@ def test_status_warns_while_the_run_still_waits(story, capsys, output):
     story.restart_at("ok")
     story.reach("ok_2")
     show_run(story.run, output, "%X")
-    assert capsys.readouterr().out.count("left its recorded path") == 1
+    assert capsys.readouterr().out.count("took a different path than before") == 1
 
 
 @pytest.mark.parametrize("task", ["pay", "checkout"])
@@ -315,7 +315,7 @@ def test_a_value_that_arrives_before_its_wait_is_cancelled_is_reported(story):
     story.run.send("veto", 1)
     story.mesh.work_until(lambda: "veto" not in open_tasks(story.run))
     story.finish(go=1)
-    assert "whose value had arrived: 'veto'" in story.warnings
+    assert "whose value had already arrived: 'veto'" in story.warnings
 
 
 POLLING = """

@@ -56,7 +56,7 @@ def test_a_fallback_keeps_finished_calls_and_a_repeated_failure_is_reported(stor
         story.finish()
         story.retry("% 2", "% 1")
     assert (story.finish(), story.effects) == (State.COMPLETED, "open glitch close glitch")
-    assert "after the calls that had followed their failures: 'glitch_once" in story.warnings
+    assert "after the calls that followed their failures: 'glitch_once" in story.warnings
 
 
 def test_at_most_once_refuses_a_fresh_start(story):
@@ -258,7 +258,7 @@ def test_an_edited_caller_gives_a_call_that_has_timed_out_another_chance(story):
 def test_a_fresh_start_after_a_failed_cleanup_is_reported(story, retries):
     story.start(MEASURE.format(retries=retries, options="", handler="except Declined: decline(folder).result(); raise"))
     story.finish()
-    assert "a clean-up has failed: 'decline'" in story.warnings
+    assert "a clean-up failed: 'decline'" in story.warnings
     if not retries:
         assert "The clean-up of root has not finished" in story.run.plan_retry().doubts[0]
 
@@ -287,7 +287,7 @@ def test_a_retry_names_a_finished_call_that_it_repeats_after_an_edit(story):
     """)
     story.finish()
     assert story.retry("return 1", "return 2") is State.COMPLETED
-    assert "has repeated finished calls: 'pay' (its code has changed)" in story.warnings
+    assert "repeated finished calls: 'pay' (its code has changed)" in story.warnings
 
 
 def test_a_retry_that_makes_no_new_call_says_so(story):
@@ -769,7 +769,7 @@ def test_a_refusal_after_a_repeated_call_skips_the_refund_and_warns(story):
     story.start(PRICED.format(body=body + "except BaseException: act(folder, 'refund').result(); raise"))
     story.finish()
     assert (story.retry("return 10", "return 20"), story.effects) == (State.ABORTED, "charge ship")
-    assert "has not waited for the clean-up of 'root'" in story.warnings
+    assert "did not wait for the clean-up of 'root'" in story.warnings
 
 
 def test_a_cleanup_repeats_with_a_warning_after_a_repeated_call(story):

@@ -210,7 +210,7 @@ def test_another_answer_after_a_new_draft_names_the_calls_that_it_leaves_behind(
     story.run = story.run.retry()
     assert story.finish(ok1=False) is State.COMPLETED
     assert story.effects.endswith("ship1 refund1")
-    assert "has taken another path" in story.warnings
+    assert "took a different path" in story.warnings
 
 
 OWN_SETUP = """

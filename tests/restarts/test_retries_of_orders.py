@@ -38,7 +38,7 @@ def test_another_answer_reports_the_refund_that_it_leaves_behind(story, calls):
     assert story.finish(ok=False) is State.COMPLETED
     story.run = story.run.retry(again=["ok"])
     assert (story.finish(ok=True), story.effects) == (State.COMPLETED, "charge refund ship")
-    assert "has taken another path" in story.warnings
+    assert "took a different path" in story.warnings
 
 
 def settle_with_called_review(story, is_approved):
@@ -52,13 +52,13 @@ def test_another_answer_in_a_called_task_is_reported(story):
     settle_with_called_review(story, False)
     story.run = story.run.retry(again=["ok"])
     assert (story.finish(ok=True), story.effects) == (State.COMPLETED, "charge refund ship")
-    assert "has taken another path" in story.warnings
+    assert "took a different path" in story.warnings
 
 
 def test_an_edit_after_a_kept_answer_is_no_other_path(story):
     settle_with_called_review(story, True)
     assert story.retry("'ship'", "'send'") is State.COMPLETED
-    assert "another path" not in story.warnings
+    assert "a different path" not in story.warnings
 
 
 def test_a_corrected_argument_reports_the_refund_that_it_leaves_behind(story):
@@ -73,7 +73,7 @@ def test_an_edited_or_replaced_call_is_no_other_path(story, new):
     story.start(TASKS + REJECTED.format(refund="refund(folder)", ship="ship(folder, 'B')"))
     assert story.finish(ok=True) is State.COMPLETED
     assert story.retry("ship(folder, 'B')", new) is State.COMPLETED
-    assert "another path" not in story.warnings
+    assert "a different path" not in story.warnings
 
 
 BATCH = """

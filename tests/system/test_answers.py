@@ -241,4 +241,4 @@ def test_a_timeout_warns_of_a_value_that_has_found_no_slot(mesh, tmp_path):
     flag.touch()
     assert run.result(timeout=PATIENCE_S) == "late"
     assert Topic.IGNORED_VALUE in [note.topic for note in run.view().task_notes]
-    assert "whose value had arrived: 'go'" in mesh.cli("status", run.id).stdout
+    assert "whose value had already arrived: 'go'" in mesh.cli("status", run.id).stdout

@@ -405,4 +405,4 @@ def test_an_approval_that_is_kept_although_its_edited_draft_is_written_again_is_
     run.send("ok", True)
     assert finish(run) is State.FAILED
     script.retry(FIX)
-    assert "kept an approval beside a new result or other arguments of 'write'" in " ".join(script.run.notes)
+    assert "kept an approval despite a new result or different arguments of 'write'" in " ".join(script.run.notes)

@@ -83,7 +83,7 @@ def test_commands_show_the_results_and_errors_of_the_calls(calm: RealMesh) -> No
     good, bad = (calm.client().map_durable(lambda x: 1 / x, values) for values in ([1, 2], [1, 0, 2]))
     assert json.loads(calm.cli("result", good.id, "-o", "json").stdout)["value"] == [1.0, 0.5]
     shown = calm.cli("result", bad.id)
-    assert ["calls have raised errors" in calm.cli("explain", run.id).stdout for run in (good, bad)] == [False, True]
+    assert ["calls raised errors" in calm.cli("explain", run.id).stdout for run in (good, bad)] == [False, True]
     assert (shown.returncode, "ZeroDivisionError" in shown.stdout, "0.5" in shown.stdout) == (4, True, True)
     assert [(row.input, row.state, row.value) for row in bad.rows()] == [
         ({"x": 1}, "completed", 1.0),

@@ -330,9 +330,7 @@ def notes_of_slow_rows(lab, top, body):
 )
 def test_run_names_a_lazy_value_that_each_task_loads_again(lab, top, body, name):
     advice = "to load a model once per process, return it from a function with @functools.cache"
-    assert notes_of_slow_rows(lab, top, body) == (
-        [f"each task has filled its own copy of {name}; {advice}"] * bool(name)
-    )
+    assert notes_of_slow_rows(lab, top, body) == ([f"each task filled its own copy of {name}; {advice}"] * bool(name))
 
 
 @pytest.mark.parametrize(
@@ -345,7 +343,7 @@ def test_run_names_a_lazy_value_that_each_task_loads_again(lab, top, body, name)
 )
 def test_run_says_why_processes_with_a_model_are_replaced(lab, change, cause):
     (note,) = notes_of_slow_rows(lab, MODEL, f"model()\n{change}")
-    assert f"have lost the results of model(), because of {cause}" in note
+    assert f"and lost the results of model(), because of {cause}" in note
 
 
 def test_functools_cache_miss_uses_globals_of_current_task(lab):

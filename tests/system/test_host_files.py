@@ -15,7 +15,7 @@ from tests.system.test_project_folder import HAS_COPY, MOVED, mesh, project  # n
 
 pytestmark = pytest.mark.system
 
-CHANGED = "files on other hosts have changed during discarded attempts: other"
+CHANGED = "files on other hosts changed during discarded attempts: other"
 
 ONE_TASK = """
     TOP = str(HERE)
@@ -187,7 +187,7 @@ def test_a_task_that_starts_in_a_copy_names_its_relative_inputs_too(project):  #
 
 # --- other folders ---
 
-OWN_DISK = "have used files on the own disks of other hosts"
+OWN_DISK = "used files on the local disks of other hosts"
 
 
 @pytest.mark.parametrize("copy", [None, {"../beside.txt": "outdated"}], ids=["no folder", "outdated copy"])

@@ -324,7 +324,7 @@ REWRITTEN = """
 def test_a_cached_function_loads_undeclared_weights_again_that_change_within_a_run(calm: RealMesh, tmp_path) -> None:
     results, messages = output_of(calm, tmp_path, REWRITTEN, model=TEXT_READER + HOLDERS["cached"])
     assert results == [[1] * 4, [2] * 4]
-    assert "loaded changed files again" in messages
+    assert "reloaded changed files" in messages
     assert "old values" not in messages
 
 
@@ -631,9 +631,7 @@ def test_calls_warn_once_if_a_loader_misses_a_variable_of_the_shell(calm: RealMe
     assert "MODEL_SIZE" not in ended.stderr
 
 
-@pytest.mark.parametrize(
-    ("holder", "note"), [("cached", "loaded changed files again"), ("lazy-global", "changed files")]
-)
+@pytest.mark.parametrize(("holder", "note"), [("cached", "reloaded changed files"), ("lazy-global", "changed files")])
 def test_declared_weights_that_change_during_a_map_are_named(calm: RealMesh, tmp_path: Path, holder, note) -> None:
     program = f"""
         import json, os, time, meshflow, model

@@ -9,7 +9,7 @@ from tests.system.real_mesh import finish
 
 pytestmark = pytest.mark.system
 
-UNSENT = "do not get the changes that their callers have made to "
+UNSENT = "do not get the changes that their callers made to "
 
 MODULES = {
     "lazy connection": """

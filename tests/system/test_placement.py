@@ -22,7 +22,7 @@ from pathlib import Path
 from meshflow import task, workflow
 from meshflow.tasks import ShellTask
 """
-NOTE = "tasks have used relative paths"
+NOTE = "tasks used relative paths"
 
 
 def of_function(body: str, options: str = "") -> str:
@@ -238,7 +238,7 @@ def test_calls_on_another_host_say_once_that_they_read_in_another_folder(pair: t
     )
     before, _, after = done.stderr.partition("2 here\n")
     assert (before, "7 relative" in after) == ("2 absolute\n2 in both folders\n", True)
-    assert after.count(f"calls have used relative paths in {second.work} ") == 1
+    assert after.count(f"calls used relative paths in {second.work} ") == 1
 
 
 BATCH = """\

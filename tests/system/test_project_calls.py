@@ -12,7 +12,7 @@ from tests.system.test_project_folder import HAS_COPY, PRELUDE, Project, mesh, n
 pytestmark = pytest.mark.system
 
 MOVED = "calls run only on hosts that see your folder"
-OWN_FILES = "calls have used a host's own files instead of yours, on other"
+OWN_FILES = "calls used a host's own files instead of yours, on other"
 OUTDATED = {name: text.replace("3", "0").replace("2", "0") for name, text in FILES.items() if "exc" not in name}
 
 CALLING = """
@@ -122,7 +122,7 @@ def test_a_call_sees_what_the_program_has_created_since_its_first_call(project, 
 def test_a_file_that_only_the_folder_of_a_node_has_is_found(project, node_file):  # noqa: F811
     node_file("other", "dark.txt")
     assert call(project, "with home_is_busy(client):\n    result = client.submit(read, 'dark.txt').result()") == "other"
-    assert "calls have used relative paths" in project.said
+    assert "calls used relative paths" in project.said
 
 
 @pytest.mark.parametrize(

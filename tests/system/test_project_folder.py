@@ -22,7 +22,7 @@ pytestmark = pytest.mark.system
 IDIOMS = USING_FILES | WITHOUT_FILES
 MOVED = "tasks were moved to hosts that see the project folder"
 HAS_COPY = "hosts have another folder at the project's path"
-IN_NODE_FOLDER = "tasks have used relative paths"
+IN_NODE_FOLDER = "tasks used relative paths"
 
 PRELUDE = """
 from meshflow import ShellTask, task, workflow
@@ -426,7 +426,7 @@ def test_steps_on_another_host_get_the_files_that_they_miss(project, has_copy):
     assert outputs() == {"file": "5", "folder": "mask!", "width": "7.0 False"}
     assert project.hosts_of("width") == ["other"]
     outputs()
-    assert "run again" not in project.said
+    assert "steps ran again" not in project.said
 
 
 @pytest.mark.usefixtures("watched_lookups")
@@ -445,7 +445,7 @@ def test_a_step_on_another_host_is_told_of_a_missed_file_above_the_project(proje
     project.create(source.replace("MARKS", str(project.marks)), {"../x": "", "gain": "3"})
     project.submit(first_on_other=["above", "gain"])
     assert project.hosts_of("above") == ["other"]
-    assert "have changed" not in project.said
+    assert "changed during discarded" not in project.said
     assert (project.on("home") / "copy").read_text() == "3"
     assert "above (../x)" in project.said
 

@@ -50,7 +50,7 @@ def project(tmp_path_factory):
 
 def test_calls(project):
     assert json.loads(project.python("flow.py")) == [1, False, "2"]
-    assert "have used relative paths" in project.said
+    assert "used relative paths" in project.said
 
 
 @pytest.mark.parametrize(("queue", "result"), [("near", "2"), ("far", False)])

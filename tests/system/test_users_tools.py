@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.system, pytest.mark.unforked]
 
 BIN = os.path.dirname(sys.executable)
 SYSTEM_PATH = "/usr/bin:/bin"
-NOTE = "only the submitter's shell has"
+NOTE = "set only in the submitter's shell"
 
 
 @pytest.fixture(scope="module")
@@ -225,7 +225,7 @@ def test_a_project_has_its_own_package(shell):
     assert shell.read("script.txt") == "43 True\n"
 
 
-OTHER = "other settings than the submitter's shell"
+OTHER = "different settings than the submitter's shell"
 
 
 def test_under_run_a_step_has_the_time_zone_of_the_shell(shell):

@@ -36,7 +36,7 @@ from tests.volumes.test_project_scripts import CELL, HEAD, NOTEBOOK, completed, 
 
 IMPORT = "def unused():\n    import ownlab\n"
 """It brings the package into the snapshot."""
-OTHER_VERSION = "another version of a package than was submitted: ownlab on"
+OTHER_VERSION = "a different version of a package than you submitted: ownlab on"
 COPY = "copies of packages that use __file__: ownlab on"
 CELLS = [
     "%matplotlib inline\nimport helper",

@@ -141,7 +141,7 @@ def outputs(top: Path) -> dict[str, bytes]:
 def test_commands_write_what_they_write_in_the_project(client: Client, top: Path) -> None:
     expected = {name: subprocess.check_output(text, shell=True, cwd=top) for name, text in COMMANDS.items()}
     done = run(client, top, *(step(name, text) for name, text in COMMANDS.items()))
-    assert "have not got" not in notes(done)
+    assert "they did not get" not in notes(done)
     assert outputs(top) == expected
     assert "hidden-value" not in repr(provenance(client, done.view()))
 
@@ -215,7 +215,7 @@ def test_a_subcommand_is_not_taken_for_a_folder_of_outputs(client: Client, top: 
     write(top, {"out/old": ""})
     tool = "ShellTask('tool', 'expr out : o > count', outputs=['count'])()"  # An output in `out` would hide the guess.
     done = run(client, top, step("old", "true"), tool)
-    assert "have not got" not in notes(done)
+    assert "they did not get" not in notes(done)
 
 
 def test_no_step_gets_old_outputs(client: Client, top: Path) -> None:

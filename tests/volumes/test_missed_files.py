@@ -101,7 +101,7 @@ def test_commands_write_what_they_write_in_the_project(client, top):
     said = notes(run(client, top, WRITER, *steps))
     assert outputs(top) == expected
     assert "optional (gain)" in said
-    assert "have not got" not in said
+    assert "they did not get" not in said
 
 
 def test_only_a_change_of_what_was_missed_repeats_the_step(client, top):
@@ -129,7 +129,7 @@ def test_a_new_optional_script_or_file_repeats_the_step(client, top):
 def test_a_new_file_with_a_computed_name_repeats_the_step_or_is_named(client, top):
     write(top, {"test.sh": f"name={computed('late')}\nif [ -f $name ]; then echo yes; fi"})
     series = step("series", f"cat {computed('in/c1.dat')} {computed('in/c9.dat')} || true")
-    assert "have not got" not in notes(run(client, top, series, step("test", "sh test.sh")))
+    assert "they did not get" not in notes(run(client, top, series, step("test", "sh test.sh")))
     assert notes(run(client, top)) == "[]"
     write(top, {"in/c9.dat": "9", "late": ""})
     assert "has: test (in/c9.dat, late);" in notes(run(client, top))

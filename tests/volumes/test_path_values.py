@@ -97,7 +97,7 @@ def test_a_mapped_step_gets_a_path_that_is_an_argument_of_the_workflow(client: C
 def test_the_name_of_a_sample_is_no_folder(client: Client, top: Path) -> None:
     steps = [mapped("word", "test -n $sample; env ls"), mapped("path", "cat $sample/own.txt || true")]
     (told,) = completed(run(client, top, ROWS, *steps)).notes
-    assert "the project has: word (a/own.txt, data/other.csv, masks/a.off and 2 more);" in told  # For its listing.
+    assert "they did not get: word (a/own.txt, data/other.csv, masks/a.off and 2 more);" in told  # For its listing.
     assert outputs(top) == {"word_a": b"out\n", "word_data": b"out\n", "path_a": b"own\n", "path_data": b""}
 
 

@@ -570,7 +570,7 @@ def test_a_listing_that_lacks_an_output_of_an_earlier_step_is_told(client, top, 
         "a = ShellTask('a', 'echo 1 > r/1.txt; echo 2 > r/2.txt', outputs=['r/1.txt', 'r/2.txt'])",
         f"ShellTask('b', {command + ' > all'!r}, inputs={inputs}, outputs=['all'])(a())",
     )
-    assert ("the project has: b (r/2.txt)" in notes(run(client, top, *lines))) is is_told
+    assert ("they did not get: b (r/2.txt)" in notes(run(client, top, *lines))) is is_told
 
 
 @pytest.mark.parametrize("folder", ["res/", ""])
@@ -583,4 +583,4 @@ def test_a_row_that_searches_for_its_files_is_told_of_those_that_it_lacks(client
         f"b = ShellTask('b', 'cat {stem}{ending} > out/$s', inputs=['$o'], outputs=['out/$s'])",
         "b.map(a.map(__import__('meshflow').find_files('in/$s.txt')))",
     )
-    assert (f"the project has: b ({folder}a.n)" in notes(run(client, top, *lines))) is is_told
+    assert (f"they did not get: b ({folder}a.n)" in notes(run(client, top, *lines))) is is_told

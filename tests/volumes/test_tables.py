@@ -190,7 +190,7 @@ def test_only_runs_one_patient_and_leaves_the_table_of_all(lab):
     only = {"only": {"patient": "q"}}
     assert lab.plan(somatic, **only)["left_out"] == {"align": 3, "merge": 2, "call": 2, "table": 1}
     assert lab.run(somatic, **only) == {"align": 2, "merge": 2, "call": 2}
-    assert "--only has left out tasks of align, call, merge and table;" in next(sentences(lab.last.view().task_notes))
+    assert "--only left out tasks of align, call, merge and table;" in next(sentences(lab.last.view().task_notes))
     assert lab.run(somatic) == {"align": 3, "merge": 2, "call": 2, "table": 1}
 
     whole = lab.read("table")

@@ -108,7 +108,7 @@ def test_run_endpoints_return_graph_times_tasks_and_output(page: TestClient) -> 
 def test_the_explanation_of_a_run_has_its_notes(page: TestClient, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("meshflow.views.run.RunView.task_notes", (Note(Topic.FAILED_CALLS, "errors"),))
     (note,) = page.get(f"/api/v1/runs/{RUN}").json()["explanation"]["because"]
-    assert "some calls have raised errors" in note["text"]
+    assert "some calls raised errors" in note["text"]
 
 
 def test_mesh_and_schedules_endpoints_return_current_state(page: TestClient) -> None:
