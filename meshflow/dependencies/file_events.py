@@ -326,6 +326,13 @@ def on_exec(recording: Recording, frame: FrameType | None, program: Any, argumen
     on_command(recording, frame, program, arguments, None, environment)
 
 
+def record_output(recording: Recording, path: str | PurePath) -> None:
+    """Compiled code has created a file for the task."""
+    record_path(recording, path)
+    for absolute in possible_paths(os.fsdecode(path)):
+        recording.add_output(absolute)
+
+
 def record_path(recording: Recording, path: object) -> None:
     """The task names a path, which code that cannot be observed may use."""
     if isinstance(path, str | bytes | PurePath) and (text := os.fsdecode(path)) and len(text) < MAX_PATH:

@@ -32,7 +32,7 @@ from meshflow.dependencies.compiled import CompiledPackages
 from meshflow.dependencies.deferred_paths import CallSite, PathsByFolder
 from meshflow.dependencies.environment import is_of_host, variable_dependency
 from meshflow.dependencies.literals import packages_in, with_imported
-from meshflow.dependencies.model_readers import watch_model_readers
+from meshflow.dependencies.model_readers import watch_model_readers, watch_model_writers
 from meshflow.dependencies.modules import REFERENCE, ModuleTracker
 from meshflow.dependencies.notebook_cells import Cell
 from meshflow.dependencies.paths import CodeVersion, encode_record, module_roots, simple_join, stream_dependency
@@ -166,6 +166,7 @@ class Observer:
             setattr(posixpath, name, self._wrap_path_function(getattr(posixpath, name), is_conversion=True))
         once_imported("h5py", partial(wrap, path="Group.__getitem__", after=self._on_hdf5))
         watch_model_readers(self._on_model)
+        watch_model_writers(self._on_saved_model)
         once_imported("pydantic_settings", partial(shell_variables.watch_pydantic_settings, self.record_variable))
         posixpath.join = self._wrap_path_function(posixpath.join)
         for name in ("__str__", "__fspath__"):
@@ -950,6 +951,10 @@ class Observer:
     def _on_model(self, path: str | PurePath) -> None:
         if self._recording is not None:
             self._handle(lambda recording, _: file_events.record_path(recording, path), ())
+
+    def _on_saved_model(self, path: str | PurePath) -> None:
+        if self._recording is not None:
+            self._handle(lambda recording, _: file_events.record_output(recording, path), ())
 
     def _after_fork(self) -> None:
         if self._recording is not None:
