@@ -122,6 +122,7 @@ _NOTE_STARTS = {
     Topic.PACKAGE_COPY: "note: steps have imported copies of packages that use __file__: ",
     Topic.HIDDEN_RELEASE: "note: programs have imported the code of the run instead of their own installation of ",
     Topic.UNSENT_SETTING: "note: called tasks do not get the changes that their callers have made to ",
+    Topic.REUSED_DAGS: "note: a repeated task got its earlier sub-dags instead of new ones: ",
 }
 _ANY_NOTE_START = tuple(_NOTE_STARTS.values())
 _TOPICS_BY_STEP = (

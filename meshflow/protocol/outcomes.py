@@ -199,6 +199,7 @@ class Topic(Enum):
     OWN_PACKAGE = "own_package"
     PACKAGE_COPY = "package_copy"
     UNSENT_SETTING = "unsent_setting"
+    REUSED_DAGS = "reused_dags"
     HIDDEN_RELEASE = "hidden_release"
     PACKAGES = "packages"
     """From an owner: the packages of a node differ from the submitter's."""

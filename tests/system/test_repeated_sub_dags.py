@@ -66,6 +66,48 @@ def test_a_timestamp_in_the_data_does_not_repeat_a_task_with_at_most_once(calm, 
     assert sorted(run.store.get("reduced")) == ["b", "c"]
 
 
+@pytest.mark.parametrize("more", ["None", "signal.is_stopped"], ids=["list", "event loop"])
+def test_a_trigger_is_told_that_its_events_have_got_earlier_sub_dags(calm, tmp_path, more):
+    run = calm.submit(script(tmp_path, second="bc", more=more), keep_data=True)
+    assert outcome(run) == ("b c", "bc")
+    is_trigger = more == "signal.is_stopped"
+    assert any("earlier sub-dags instead of new ones: 'one'" in note for note in run.notes) == is_trigger
+    assert sum("earlier sub-dags" in line.text for line in run.logs()) == is_trigger
+
+
+TRIGGER = """
+import time
+from meshflow.models import Dag
+from meshflow.tasks import PythonTask
+
+def watch(data, store, signal, context):
+    signal.join_dags(signal.start_dag("one", data=data))
+    print("watching", flush=True)
+    while not signal.is_stopped:
+        time.sleep(0.01)
+
+main = Dag("main")
+main.define({PythonTask("watch", watch): PythonTask("report", lambda *_: None)})
+one = Dag("one", autostart=False)
+one.define({PythonTask("reduce", lambda data, store, *_: store.push("reduced", 1) and None): None})
+"""
+
+
+def test_a_retry_repeats_a_task_that_has_returned_for_a_stop_and_keeps_its_sub_dags(calm, tmp_path):
+    (tmp_path / "watch.py").write_text(TRIGGER)
+    run = calm.submit(tmp_path / "watch.py", keep_data=True)
+    eventually(lambda: "watching" in printed(run), "the task waits for events")
+    run.stop()
+    assert finish(run) is State.STOPPED, run.reason
+    plan = run.plan_retry()
+    assert "watch (it returned after it was asked to stop)" in str(plan)
+    retried = plan.start()
+    eventually(lambda: "watching" in printed(retried), "the task waits again")
+    retried.stop()
+    assert finish(retried) is State.STOPPED
+    assert retried.store.get("reduced") == [1]
+
+
 def test_after_the_death_of_its_node_a_task_finds_data_whose_pickle_differs(mesh):
     mesh.environment["PYTHONHASHSEED"] = "1"
     mesh.start("first")

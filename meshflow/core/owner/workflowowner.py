@@ -43,6 +43,7 @@ from meshflow.protocol.records import (
 )
 from meshflow.protocol.requests import CreateRun, GetBlob, RemoveDocument, SetFields, UpdateRun
 from meshflow.protocol.structs import Struct, replace
+from meshflow.protocol.triggers import IS_REUSED, REPORTS_REUSE
 
 _ENTRY_BYTES = 128
 """The approximate size of an entry without its texts and data. It only limits the size of a batch."""
@@ -177,13 +178,15 @@ class WorkflowOwner:
             if not outcome:
                 self.log.add(DagRefused(dag, signal.key), size_bytes=_ENTRY_BYTES)
             return self._answer(sender, SignalAnswer(signal.key, {"dag_name": None}, outcome))
-        if outcome.name not in self.fold.dags:
-            if outcome.may_repeat and dag not in self._at_most_once:
-                return self._look_up_dag(dag, sender, signal)
-            if outcome.may_repeat and self._at_most_once[dag]:
-                return self._answer(sender, _refuse_repetition(signal.key, dag, self._at_most_once[dag][0]))
-            record = signal.arguments.get("dependencies")
-            self._start(replace(outcome, dependencies=record) if isinstance(record, bytes) else outcome, wall_at)
+        if outcome.name in self.fold.dags:
+            details = {IS_REUSED: True} if signal.arguments.get(REPORTS_REUSE) else {}
+            return self._answer(sender, SignalAnswer(signal.key, {"dag_name": outcome.name, **details}))
+        if outcome.may_repeat and dag not in self._at_most_once:
+            return self._look_up_dag(dag, sender, signal)
+        if outcome.may_repeat and self._at_most_once[dag]:
+            return self._answer(sender, _refuse_repetition(signal.key, dag, self._at_most_once[dag][0]))
+        record = signal.arguments.get("dependencies")
+        self._start(replace(outcome, dependencies=record) if isinstance(record, bytes) else outcome, wall_at)
         return self._answer(sender, SignalAnswer(signal.key, {"dag_name": outcome.name}))
 
     def _look_up_dag(self, dag: str, sender: NodeId, signal: Signal) -> list[Effect]:

@@ -33,6 +33,10 @@ WORDINGS = {
         "a repeated task gave start_dag other data than its earlier attempt, so the sub-dags of both attempts ran: ",
         "if that repeats work, keep times and random values out of the data",
     ),
+    Topic.REUSED_DAGS: Wording(
+        "a repeated task passed the same data as before, and got its earlier sub-dags instead of new ones: ",
+        "if these were new events, they were not processed; put the time of each event into its data",
+    ),
     Topic.DIVERGED: Wording(
         "a restarted task took a different path than before, so side effects may be repeated: ",
         "get times, IDs and other changing values from a called task, seed samplers, sort sets, and move the "
@@ -201,7 +205,8 @@ WORDINGS = {
     ),
     Topic.PACKAGE_COPY: Wording(
         "steps imported copies of packages that use __file__: ",
-        "files outside a package are not beside its copy, so check the results, and pass such paths as arguments",
+        "files outside a package are not beside its copy, so check the results; give such steps declared files and "
+        "the package's folder, as in env={'PYTHONPATH': 'src'}, or pass the paths as arguments",
     ),
     Topic.REPLACED_HOST: Wording(
         "tasks used the folder of a renamed or replaced host: ",

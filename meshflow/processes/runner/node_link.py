@@ -64,6 +64,7 @@ from meshflow.protocol.requests import Request as StoreRequest
 from meshflow.protocol.stored_blobs import ANSWER_S, FILES
 from meshflow.protocol.structs import Struct, field, replace
 from meshflow.protocol.suspension import SUSPEND
+from meshflow.protocol.triggers import IS_REUSED, REPORTS_REUSE
 from meshflow.sources import importer
 from meshflow.store.base import perform_steps
 from meshflow.system import packet_queue
@@ -466,6 +467,8 @@ class TaskClient(RunClient):
 
     before_effect: Callable[[], None] | None = None
     """Called before the task changes its run. It raises if the attempt will be discarded."""
+    _is_trigger = False
+    """See `triggers.py`."""
 
     def __init__(self, link: NodeLink, number: int) -> None:
         self._link = link
@@ -486,9 +489,19 @@ class TaskClient(RunClient):
         if reply.error:
             kind = result.get("kind", _REFUSAL_KINDS.get(request.action))
             return Response(False, request.uid, payload={"error": reply.error, "kind": kind})
+        self._is_trigger |= request.action == "is_dag_stopped"
+        if self._is_trigger:
+            from meshflow.processes.runner import triggers  # Few tasks need it.
+
+            if result.get("is_stopped"):
+                triggers.record_stop()
+            if result.get(IS_REUSED):
+                triggers.note_reused_dag(str(arguments["name"]))
         return Response(True, request.uid, payload=result)
 
     def _start_dag(self, arguments: dict[str, object], data: MultiTaskData | None) -> StoreAnswers:
+        if self._is_trigger:
+            arguments[REPORTS_REUSE] = True
         if record := observer.flush():
             arguments["dependencies"] = record
         pickled = None
