@@ -220,6 +220,33 @@ def test_the_run_names_other_files_on_the_own_disk_of_another_host(project, queu
     assert f"{OWN_DISK}: inputs on other ({home}/mask) and outputs on other ({home}/result)" in project.said
 
 
+LIGHTFLOW = """
+    from meshflow.models import Dag
+    from meshflow.tasks import PythonTask
+
+    def use(*_):
+        {statement}
+
+    dag = Dag("main")
+    dag.define({{PythonTask("use", use, queue="far"): None}})
+"""
+
+
+@pytest.mark.parametrize(
+    ("statement", "said"),
+    [
+        ("(Path.home() / 'mask').exists()", f"{OWN_DISK}: inputs on other ({{home}}/mask)"),
+        ("__import__('glob').glob('/tmp/scans/**/*.h5', recursive=True)", f"{OWN_DISK}: inputs on other (/tmp/scans)"),
+        ("os.makedirs(HERE / 'got'); (HERE / 'got/a').write_text('a')", "{project}/got/a); to use your files"),
+    ],
+    ids=["home", "missing folder", "project"],
+)
+def test_a_workflow_of_lightflow_names_them_too(project, statement, said):  # noqa: F811
+    project.create(LIGHTFLOW.format(statement=statement))
+    project.python("-m", "meshflow", "submit", "flow.py", "--wait")
+    assert said.format(home=project.hosts["other"].home, project=project.path) in project.said
+
+
 def test_a_client_names_them_too(project):  # noqa: F811
     look = "lambda: (Path.home() / 'mask').exists()"
     call(project, f"result = first_on_other(client, {{'': lambda: client.submit({look})}})")

@@ -200,6 +200,22 @@ pipeline = workflow(lambda: use({name == "made.txt"} and ShellTask("make", "touc
     assert "inputs= and outputs=" in said
 
 
+def test_a_workflow_of_lightflow_is_told_that_it_has_written_to_a_host(project):
+    project.script(f"""
+import os
+from meshflow.models import Dag
+from meshflow.tasks import PythonTask
+
+def save(*_):
+    os.makedirs("{project.path}/got")
+    open("{project.path}/got/x", "w").close()
+
+dag = Dag("main")
+dag.define({{PythonTask("save", save): None}})
+""")
+    assert f"{project.path}/got/x); to use your files" in " ".join(project.run("run pipeline.py").split())
+
+
 def test_tasks_that_use_no_data_of_the_project_work_as_before(project):
     (project.far.server.home / "of_node.txt").write_text("found")
     project.write({"run.sh": "#!/bin/sh\necho sh", "script.py": "print('py')"})

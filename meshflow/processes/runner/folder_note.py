@@ -24,11 +24,10 @@ from meshflow.protocol.graph import WorkflowSpec
 from meshflow.protocol.outcomes import Cause, ErrorInfo, Note, Outcome, Topic
 from meshflow.protocol.requests import Answer, GetBlob, Request
 from meshflow.protocol.structs import replace
-from meshflow.sources import importer
 from meshflow.volumes.run_folders import is_used_path
 
 NOTE_S = 2.0
-"""The longest time for which `own_copy_notes` may keep a result waiting for the store."""
+"""The longest time for which `own_file_notes` may keep a result waiting for the store."""
 
 _MISSING = re.compile(r"FileNotFound|No ?such ?file|not found|does not exist|with (exit )?code", re.IGNORECASE)
 """The `foreign_text` of a failure for which a missing file may be the cause."""
@@ -133,6 +132,13 @@ def _with_folder(outcome: Outcome, folder: str) -> Outcome:
     return replace(outcome, error=error).with_remark(f"relative paths start at {folder}")
 
 
+def _is_from_elsewhere(origin_host: str, script: str) -> bool:
+    """The origin of a client without a node is the host of its connection. That host lacks the client's script."""
+    if origin_host == os.uname().nodename:
+        return bool(script) and not posix.access(script, os.F_OK)
+    return bool(origin_host)
+
+
 class FolderCheck:
     """Looks at the outcomes of the tasks of one process, whose node is in `folder`."""
 
@@ -174,26 +180,22 @@ class FolderCheck:
         outcome = _with_folder(outcome, self._folder) if may_miss else outcome
         return outcome.with_notes([Note(Topic.FOLDER, _both(self._folder, users))])
 
-    def own_copy_notes(self, record: bytes, run: RunId, ask: Callable[[Request], Answer]) -> list[Note]:
-        """The notes for a task without a project that has used the folder of its script on another host."""
-        roots = importer.active.origin.roots if importer.active else ()
-        if not roots or run == self._run_without_note or not may_name(record, roots[0]):
+    def own_file_notes(self, record: bytes, run: RunId, ask: Callable[[Request], Answer]) -> list[Note]:
+        """The notes for a task without a project that has used the own disk of another host than its submitter's."""
+        if run == self._run_without_note or not may_name(record, "/"):
             return []
-        if not any(each.name.startswith(roots) and is_used_path(each) for each in decode(record).dependencies):
+        if not any(map(is_used_path, decode(record).dependencies)):
             return []
-        if not (project := self._remote_project(run, ask)):
+        spec = self._spec_of(run, ask)
+        if spec is None or spec.submitted is None or not _is_from_elsewhere(spec.origin_host, spec.submitted.path):
             self._run_without_note = run
             return []
-        from meshflow.processes.runner.own_files import copy_notes  # Only other hosts need it.
+        from meshflow.processes.runner.own_files import copy_notes, disk_notes  # Only other hosts need them.
 
-        return copy_notes(record, [project])
-
-    def _remote_project(self, run: RunId, ask: Callable[[Request], Answer]) -> str:
-        """The folder of the workflow's file, if the run was submitted on another host."""
-        spec = self._spec_of(run, ask)
-        if spec is None or spec.submitted is None or spec.origin_host in ("", os.uname().nodename):
-            return ""
-        return os.path.dirname(spec.submitted.path)
+        project = [os.path.dirname(spec.submitted.path)] if spec.submitted.path else []
+        # Relative paths have their own note.
+        start = [self._folder] if may_have(record, Kind.CWD) else []
+        return copy_notes(record, project) + disk_notes(record, [*project, *start], submitter="")
 
     def _reads_equal_files(self, found: Sequence[Dependency], users: str) -> bool:
         """Whether the task has only read, and the user's folder has equal files at the same relative paths."""

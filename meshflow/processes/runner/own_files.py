@@ -168,9 +168,11 @@ def _is_own(path: str, home: str) -> bool:
 
 
 def _is_stray(used: Dependency) -> bool:
-    """Whether it is a file that the task has read in a folder where people also keep data, such as weights."""
+    """Whether it is a file that the task has read in a folder where people also keep data, such as weights, or a
+    folder there that it has searched in vain."""
     top = next((each for each in _MIXED if used.name.startswith(f"{each}/")), "")
-    return bool(top) and used.kind is Kind.READ and used.state != ABSENT and is_own_data(used.name, top)
+    kind = Kind.LISTED if used.state == ABSENT else Kind.READ
+    return bool(top) and used.kind is kind and is_own_data(used.name, top)
 
 
 def _may_mean_client(used: Dependency) -> bool:

@@ -513,7 +513,7 @@ class TaskRunner:
         run = self._workflow_id
         ask_briefly = partial(self._link.ask_for_cached, number, timeout_s=NOTE_S)
         if not self._start.project and (
-            notes := self._folder_check.own_copy_notes(ended.dependencies, run, ask_briefly)
+            notes := self._folder_check.own_file_notes(ended.dependencies, run, ask_briefly)
         ):
             ended = replace(ended, outcome=ended.outcome.with_notes(notes))
         bundle = self._bundles[job.payload]
