@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 
-from meshflow.core.findings import listed
+from meshflow.core.findings import is_loopback, listed
 from meshflow.passwords import hide_passwords
 from meshflow.protocol.client_messages import NodeStatus
 from meshflow.protocol.member import AILMENTS, NO_LINK, NO_STORE, STARVED, Member, Status, common_ailment
@@ -33,6 +33,8 @@ _KINDS = {
 }
 """The code, text and remedy for each kind of `Hindrance`. All but the first may cause the later ones."""
 
+_BIND = "it listens at {detail}; for several hosts, start each node with --bind ADDRESS and the same --key-file"
+
 
 class Hindered(Struct):
     """What is wrong with the node of this name, as in `Problem`."""
@@ -61,7 +63,8 @@ def hindered(statuses: Sequence[NodeStatus]) -> list[Hindered]:
             node = f"node {name}" + (f" on {members[name].host}" if name in members and members[name].host else "")
             detail = hide_passwords(next(iter(details.values())))
             words = {"node": node, "name": name, "others": listed(sorted(details)), "detail": detail}
-            found.append(Hindered(name, code, text.format(**words), fix.format(**words)))
+            remedy = _BIND if kind == "cut_off" and is_loopback(f"tcp://{detail}") else fix
+            found.append(Hindered(name, code, text.format(**words), remedy.format(**words)))
     return found
 
 

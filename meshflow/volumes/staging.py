@@ -402,7 +402,10 @@ class Staging:
                 return (
                     f"the step has not got the environment {top}; name a program there directly, as in {top}/bin/python"
                 )
-        return f"the volume has {format_keys({*found}, 3)}, but a step finds only what it declares in inputs="
+        return (
+            f"the volume has {format_keys({*found}, 3)}, but a step finds only what it declares in inputs=; in a "
+            "folder that another step writes, declare other files by their names"
+        )
 
     def _hint_at_links(self) -> None:
         copied_bytes, step = sum(each.copied_bytes for _, each in self._storages), self._task.partition("[")[0]
@@ -766,7 +769,11 @@ class Staging:
         found = None if project is None else status_of(f"{project}/{key}")
         if found is None or not is_since(found.st_ctime_ns, self._started_ns):
             return ""
-        return f"; {project}/{key} has changed meanwhile, but a step must write to the relative path in its own folder"
+        return (
+            f"; {project}/{key} has changed meanwhile, but a step must write to the relative path in its own folder; "
+            "if your package computes this path from __file__, give the step its folder, as in "
+            "env={'PYTHONPATH': 'src'}"
+        )
 
     def _new_files(self, folder: str) -> list[str]:
         """All files that the step has written, by their keys."""

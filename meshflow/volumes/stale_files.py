@@ -31,7 +31,8 @@ def warn_of_outputs(data: MultiTaskData, task: str) -> None:
             if stale := set(Storage(files[0].volume).keys_below(tree)) - written:
                 _log.warning(
                     "the output %r on the volume also has %s; later steps of this run do not get such files, but "
-                    "other readers of the folder do; if the folder is for this step alone, mark it with directory(...)",
+                    "other readers of the folder do; if the folder is for this step alone, mark it with "
+                    "directory(...), which removes such files",
                     tree,
                     _describe_files(stale, f"task {task!r} has not written"),
                 )

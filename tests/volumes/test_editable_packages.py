@@ -24,12 +24,15 @@ from meshflow.interpreter import misfit, outline
 from meshflow.packing.submission import Submission
 from meshflow.processes.runner.own_files import package_notes
 from meshflow.protocol.dependencies import PROGRAM, Dependency, Kind, Record, encode
+from meshflow.protocol.records import State
 from meshflow.session.runs.creation import save_snapshot
+from meshflow.session.runs.handle import RunHandle
 from meshflow.sources import importer, profiling
 from meshflow.sources.command_roots import command_root_numbers
 from meshflow.tasks.command_packages import CommandPackages
 from tests.patience import PATIENCE_S
 from tests.sources.test_editable_installs import build
+from tests.system.real_mesh import finish
 from tests.volumes.test_implicit_inputs import notes, outputs, run, step
 from tests.volumes.test_project_environments import SITE
 from tests.volumes.test_project_scripts import CELL, HEAD, NOTEBOOK, completed, packed, ran, write
@@ -246,6 +249,38 @@ def test_a_version_that_cannot_be_replaced_is_noted_and_not_kept(
     write(site, {"ownlab.pth": f"{top}/src\n"})
     completed(run(client, top))
     assert outputs(top) == {"gain": b"1\n"}
+
+
+WRITES_IN_PROJECT = """
+from pathlib import Path
+TOP = Path(__file__).resolve().parents[2]
+GAIN = sum(int(path.read_text()) for path in (TOP / "data").glob("*.csv"))
+(TOP / "total").write_text(str(GAIN))
+"""
+TO_WORKING_FOLDER = "env={'PYTHONPATH': 'src'}"
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("has_other_version", [False, True])
+def test_the_advice_for_a_package_that_uses_the_project_through_its_own_path_works(
+    client: Client, top: Path, site: Path, python: str, has_other_version: bool
+) -> None:
+    install_other_version(top, site)
+    write(top, {"src/ownlab/core.py": WRITES_IN_PROJECT, "data/a.csv": "1", "data/b.csv": "2"})
+
+    def submit(option: str) -> RunHandle:
+        write(site, {"ownlab.pth": f"{top}/src\n"})
+        line = f"ShellTask('sum', '{python} scripts/gain.py', inputs=['data/'], outputs=['total'], {option})()"
+        submission = submitted(client, top, line)
+        if has_other_version:
+            write(site, {"ownlab.pth": f"{top.parent}/other\n"})
+        return client.submit_packed(submission)
+
+    assert finish(failed := submit("")) is State.FAILED
+    assert TO_WORKING_FOLDER in "\n".join(failed.explain().lines())
+    write(top, {"data/b.csv": "20"})
+    assert not completed(submit(TO_WORKING_FOLDER)).notes
+    assert (top / "total").read_text() == "21"
 
 
 @pytest.mark.system
