@@ -28,6 +28,7 @@ from meshflow.tasks.options import StepOptions
 from meshflow.tasks.step import Step
 from meshflow.tasks.step_log import printing_to
 from meshflow.tasks.step_result import StepFailed, StepResult
+from meshflow.tasks.step_threads import awaiting_threads
 from meshflow.tasks.variables import UnresolvedName
 
 _BINDABLE_KINDS = (
@@ -139,6 +140,7 @@ class FunctionTask(Step):
             chdir(folder) if folder else nullcontext(),
             printing_to(log),
             plot_settings.applied_from(folder),
+            awaiting_threads(self.name) if files.outputs else nullcontext(),
         ):
             value = self._call_function(func, bound)
         if self._arg is not None:

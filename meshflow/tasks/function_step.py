@@ -28,6 +28,7 @@ from meshflow.tasks.signatures import (
 from meshflow.tasks.step import Step
 from meshflow.tasks.step_log import printing_to
 from meshflow.tasks.step_rows import Rows, is_rows, join_rows
+from meshflow.tasks.step_threads import awaiting_threads
 from meshflow.volumes.places import folder_of
 
 
@@ -118,6 +119,7 @@ class FunctionStep(Step):
             chdir(folder) if folder else nullcontext(),
             printing_to(log),
             plot_settings.applied_from(folder),
+            awaiting_threads(self.name) if files.outputs else nullcontext(),
         ):
             if folder is not None:
                 observer.check_inputs()
