@@ -32,6 +32,8 @@ POSSIBLE_OUTPUT = "output"
 """The `detail` of a file with its state after the attempt, whose scripts may have written it."""
 MEASURED = "measured"
 """The `detail` of a file whose size or time was asked for."""
+SAW_STOP = "stop"
+"""The `detail` of an unknown dependency: the task has seen that its dag run was asked to stop."""
 
 PROGRAM = "program in "
 """The `detail` of a program is this, and the folders in which it was looked for."""

@@ -76,36 +76,103 @@ def test_a_trigger_is_told_that_its_events_have_got_earlier_sub_dags(calm, tmp_p
 
 
 TRIGGER = """
-import time
+import os, time
+from pathlib import Path
 from meshflow.models import Dag
 from meshflow.tasks import PythonTask
 
+FOLDER = Path(__file__).parent
+
 def watch(data, store, signal, context):
-    signal.join_dags(signal.start_dag("one", data=data))
+    {before}
+    for event in "ab":
+        data["event"] = event
+        name = signal.start_dag("one", data=data)
+        while not signal.is_stopped and not signal.is_completed(name):
+            time.sleep(0.01)
     print("watching", flush=True)
     while not signal.is_stopped:
         time.sleep(0.01)
 
+def handle(data, store, signal, context):
+    if data["event"] == "b":
+        (FOLDER / "disk/mounted").read_text()
+    with open(FOLDER / "log", "a") as log:
+        log.write(data["event"])
+
 main = Dag("main")
-main.define({PythonTask("watch", watch): PythonTask("report", lambda *_: None)})
+main.define({{PythonTask("watch", watch): None}})
 one = Dag("one", autostart=False)
-one.define({PythonTask("reduce", lambda data, store, *_: store.push("reduced", 1) and None): None})
+one.define({{PythonTask("handle", handle): None}})
 """
 
 
-def test_a_retry_repeats_a_task_that_has_returned_for_a_stop_and_keeps_its_sub_dags(calm, tmp_path):
-    (tmp_path / "watch.py").write_text(TRIGGER)
-    run = calm.submit(tmp_path / "watch.py", keep_data=True)
+def trigger(folder, before=""):
+    (folder / "disk").mkdir()
+    (folder / "watch.py").write_text(TRIGGER.format(before=before))
+    return folder / "watch.py"
+
+
+def stop_when_watching(run):
     eventually(lambda: "watching" in printed(run), "the task waits for events")
     run.stop()
     assert finish(run) is State.STOPPED, run.reason
-    plan = run.plan_retry()
-    assert "watch (it returned after it was asked to stop)" in str(plan)
-    retried = plan.start()
-    eventually(lambda: "watching" in printed(retried), "the task waits again")
-    retried.stop()
-    assert finish(retried) is State.STOPPED
-    assert retried.store.get("reduced") == [1]
+
+
+@pytest.mark.parametrize("cause", ["stop", "failure"])
+def test_a_retry_repeats_a_task_that_has_returned_for_a_stop_and_keeps_its_sub_dags(calm, tmp_path, cause):
+    script = trigger(tmp_path)
+    if cause == "stop":
+        (tmp_path / "disk/mounted").touch()
+        stop_when_watching(run := calm.submit(script))
+    else:
+        run = calm.submit(script)
+        assert finish(run) is State.FAILED
+        (tmp_path / "disk/mounted").touch()
+    stop_when_watching(run.retry())
+    assert (tmp_path / "log").read_text() == "ab"
+
+
+def test_the_plan_names_a_failed_sub_dag_that_a_trigger_may_not_start_again(calm, tmp_path):
+    run = calm.submit(trigger(tmp_path, before="os.listdir(FOLDER / 'disk')"))
+    assert finish(run) is State.FAILED
+    (tmp_path / "disk/mounted").touch()
+    assert "The failed one:2 is dropped unless" in str(run.plan_retry())
+
+
+STOPS_ITS_TRIGGER = """
+import time
+from pathlib import Path
+from meshflow.models import Dag
+from meshflow.tasks import PythonTask
+
+def watch(data, store, signal, context):
+    store.set("is_watching", True)
+    while not signal.is_stopped:
+        time.sleep(0.01)
+
+def scan(data, store, signal, context):
+    name = signal.start_dag("trigger")
+    while not store.get("is_watching", False):
+        time.sleep(0.01)
+    signal.stop_dag(name)
+    signal.join_dags(name)
+
+def analyse(*_):
+    Path(__file__).with_name("mounted").read_text()
+
+main = Dag("main")
+main.define({PythonTask("scan", scan): PythonTask("analyse", analyse)})
+trigger = Dag("trigger", autostart=False)
+trigger.define({PythonTask("watch", watch): None})
+"""
+
+
+def test_a_retry_keeps_a_task_that_the_workflow_itself_has_stopped(calm, tmp_path):
+    (tmp_path / "scan.py").write_text(STOPS_ITS_TRIGGER)
+    run = calm.submit(tmp_path / "scan.py")
+    assert finish(run) is State.FAILED
+    assert [each.task for each in run.plan_retry().again] == ["analyse"]
 
 
 def test_after_the_death_of_its_node_a_task_finds_data_whose_pickle_differs(mesh):

@@ -13,7 +13,7 @@ Invariants:
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 
 from meshflow.protocol import dependencies
-from meshflow.protocol.dependencies import ABSENT, DIGITS, FOLDER, Dependency, Kind, Record, digest_of_native
+from meshflow.protocol.dependencies import ABSENT, DIGITS, FOLDER, SAW_STOP, Dependency, Kind, Record, digest_of_native
 from meshflow.protocol.structs import Struct, replace
 
 STORE_GONE = "what it has written to the data store is gone"
@@ -88,6 +88,8 @@ class Ledger:
 
         def reason(attempt: RecordedAttempt, one: Dependency) -> str:
             writer = None
+            if one.kind is Kind.UNKNOWN and one.detail == SAW_STOP:  # See `returned_for_stop`.
+                return ""
             if one in differences:
                 return left.reason(attempt, one)
             if attempt.started and (
@@ -115,6 +117,11 @@ class Ledger:
             if each.is_result and one.name in lost:  # It is no mere log, because a task has read it.
                 found[each] = f"its output {one.name} is gone"
         return {each: why for each, why in found.items() if why}
+
+    def returned_for_stop(self) -> list[RecordedAttempt]:
+        """The results of tasks that have seen a request to stop, and so may be incomplete."""
+        unknown = self._of([each for each in self.attempts if each.is_result and not each.started], (Kind.UNKNOWN,))
+        return [each for each, one in unknown if one.detail == SAW_STOP]
 
     def tainted(self, is_kept: IsKept, arguments: Collection[str]) -> Collection[str] | None:
         """The first names of the keys whose values must be made anew; None: all of them."""

@@ -70,6 +70,7 @@ from meshflow.protocol.records import (
     RunEnded,
     RunRecord,
     State,
+    StopAsked,
     TaskEnded,
     Value,
 )
@@ -229,6 +230,9 @@ class Retry:
         """Whether a workflow function returns another task now."""
         self._selection = Selection(old.run)
         self._dags, self._started = self._selection.dags, self._selection.started
+        self._ended_as_planned: dict[str, None] = {}
+        """The dag runs that have completed, or that a task has stopped, while the run went on."""
+        self._failed_dags: dict[str, None] = {}
         self._document: dict[str, object] | None = None
         """The document of the new run, if it does not take over the document of the old one."""
         self._spec: WorkflowSpec | None = None
@@ -248,6 +252,9 @@ class Retry:
         """
         started, ends, refused = yield from self._read_run()
         self._spec = yield from self._read_definitions(started, ends)
+        for each in self._ledger.returned_for_stop():
+            if each.dag_run not in self._ended_as_planned:  # It runs again, and finds the dag runs that it has started.
+                refused.setdefault(dag_run_id(self._old.run, each.dag_run), []).append(each.task)
         for dag in self._dags.values():
             yield from self._read_calls(dag, refused.get(dag_run_id(self._old.run, dag.started.name), ()))
         self._compare()
@@ -391,6 +398,7 @@ class Retry:
         refused: dict[RunId, list[int]] = {}
         ends: dict[str, DagEnded] = {}
         state, since = self._old.state, 0
+        is_stopping = False
         while batches := (yield from self._read_log(self._old.run, since)):
             for entry, at in ((entry, batch.at) for batch in batches for entry in batch.entries):
                 match entry:
@@ -399,6 +407,12 @@ class Retry:
                         self._note_request(entry, at)
                     case DagEnded(name=name):
                         ends[name] = entry
+                        if entry.state is State.FAILED:
+                            self._failed_dags[name] = None
+                        if not is_stopping and entry.state in (State.COMPLETED, State.STOPPED):
+                            self._ended_as_planned[name] = None
+                    case StopAsked():
+                        is_stopping = True
                     case DagRefused(key=key):
                         task = task_of(key)
                         refused.setdefault(run_of(key), []).extend(() if task is None else (task,))
@@ -520,6 +534,11 @@ class Retry:
                         f"{past.name(user)} keeps a result that was made from the earlier result of {name}. If "
                         f"{name} gives another one each time, add --again {name}."
                     ] = None
+        triggers = {(each.dag_run, each.task): None for each in self._ledger.returned_for_stop()}
+        for started in self._started:
+            requester = dag_run_name(run_of(started.key)), task_of(started.key)
+            if started.name in self._failed_dags and started.name not in self._dags and requester in triggers:
+                doubts[f"The failed {started.name} is dropped unless its task starts it again; check its work."] = None
         return tuple(doubts)[:_MAX_WARNINGS]
 
     def _check_at_most_once(self) -> None:

@@ -31,7 +31,7 @@ WORDINGS = {
     ),
     Topic.REPEATED_DAGS: Wording(
         "a repeated task gave start_dag other data than its earlier attempt, so the sub-dags of both attempts ran: ",
-        "if that repeats work, keep times and random values out of the data",
+        "unless these are new events, keep times and random values out of the data",
     ),
     Topic.REUSED_DAGS: Wording(
         "a repeated task passed the same data as before, and got its earlier sub-dags instead of new ones: ",

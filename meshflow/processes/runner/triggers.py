@@ -9,7 +9,7 @@ import logging
 from meshflow.core.run.notes import WORDINGS
 from meshflow.dependencies.observer import observer
 from meshflow.models import task_notes
-from meshflow.protocol.dependencies import Dependency, Kind
+from meshflow.protocol.dependencies import SAW_STOP, Dependency, Kind
 from meshflow.protocol.outcomes import Note, Topic
 
 _log = logging.getLogger(__name__)
@@ -17,7 +17,7 @@ _log = logging.getLogger(__name__)
 
 def record_stop() -> None:
     """The task has seen that its run is stopping, so a retry must not keep its result."""
-    observer.add(Dependency(Kind.UNKNOWN, "it returned after it was asked to stop"))
+    observer.add(Dependency(Kind.UNKNOWN, "it returned after it was asked to stop", "", SAW_STOP))
 
 
 def note_reused_dag(dag: str) -> None:
