@@ -19,7 +19,9 @@ from meshflow.dependencies import states
 from meshflow.dependencies.observer import observer
 from meshflow.dependencies.scripts import NOWHERE, SUFFIXES, ScriptReader
 from meshflow.errors import WorkflowError
+from meshflow.models import task_notes
 from meshflow.protocol.dependencies import Dependency, Kind
+from meshflow.protocol.outcomes import Note, Topic
 from meshflow.protocol.project import behind_stand_ins
 from meshflow.sources.script import current_folder
 from meshflow.system.shell_syntax import ShellText
@@ -91,6 +93,11 @@ class UsedScripts:
         with observer.paused():
             for path in filter(os.path.exists, outdated):
                 self.scripts.warn_of_version(outdated[path], "this host")
+            is_host_copy = states.is_on_other_host and not states.is_in_project and os.path.isdir(self.scripts.project)
+        if is_host_copy and not self._step.has_files:  # Another project with the same scripts would get this result.
+            host = os.uname().nodename
+            task_notes.add(Note(Topic.OWN_COPY, f"{self.scripts.project} on {host}"))
+            observer.add(Dependency(Kind.UNKNOWN, f"it may have used the copy of the project on {host}"))
         for command in self._commands:
             observer.record_command(arguments_of(command), NOWHERE if self._step.has_files else cwd, self._env)
         for key in () if self._step.has_files else sorted(self.relative):

@@ -185,6 +185,23 @@ def test_a_task_that_starts_in_a_copy_names_its_relative_inputs_too(project):  #
     assert f"inputs on other ({project.path}/gain.txt) and outputs on other ({project.path}/model.bin)" in project.said
 
 
+def test_the_result_of_a_script_beside_a_copy_is_noted_and_not_kept(project):  # noqa: F811
+    source = """
+    from meshflow import ShellTask
+
+    @workflow(cache=True)
+    def main():
+        ShellTask("gain", "python scripts/gain.py", queue="far")()
+    """
+    script = {"scripts/gain.py": "import os\nprint(open(os.path.dirname(__file__) + '/../gain.txt').read())"}
+    project.create(source, FILES | script)
+    project.create(source, OUTDATED | script, host="other")
+    for _ in range(2):
+        project.python("-m", "meshflow", "submit", "flow.py", "--wait")
+        assert f"instead of your files: {project.path} on other" in project.said
+        assert "(1 ran, 0 kept)" in project.said
+
+
 # --- other folders ---
 
 OWN_DISK = "used files on the local disks of other hosts"

@@ -192,7 +192,8 @@ class FolderCheck:
             return []
         from meshflow.processes.runner.own_files import copy_notes, disk_notes  # Only other hosts need them.
 
-        project = [os.path.dirname(spec.submitted.path)] if spec.submitted.path else []
+        folders = (os.path.dirname(spec.submitted.path), spec.submitted.loaded_in)
+        project = [each for each in folders if each and spec.submitted.path.startswith(f"{each}/")]
         # Relative paths have their own note.
         start = [self._folder] if may_have(record, Kind.CWD) else []
         return copy_notes(record, project) + disk_notes(record, [*project, *start], submitter="")
