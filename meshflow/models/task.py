@@ -4,6 +4,7 @@ A task object is a blueprint. It is pickled when the workflow is submitted, and 
 pickle. The information that the mesh needs (queue, flags, retries) is sent separately in a `TaskSpec`.
 """
 
+import logging
 import os
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -476,6 +477,11 @@ class BaseTask:
 
     def _check_for_mistakes(self) -> None:
         """Refuse what cannot work, and log what is probably not meant. It is called when the task is packed."""
+        if vars(self).get("at_most_once") and not self._job_options.at_most_once:
+            logging.getLogger(__name__).warning(
+                "the attribute at_most_once of task %r has no effect; pass at_most_once=True to BaseTask.__init__",
+                self.name,
+            )
 
     def _command_reach(self) -> Reach | None:
         """For a task that only runs programs: what gets to these. None: it runs Python of the user."""

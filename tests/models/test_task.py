@@ -358,3 +358,13 @@ def test_traceback_keeps_frames_only_if_user_code_is_involved(task: BaseTask, fr
     with pytest.raises(MeshflowError) as caught:
         task._run(None, Mock(), Mock(), Mock())
     assert (frame in [each.name for each in caught.traceback]) is (frame == "run")
+
+
+@pytest.mark.parametrize("has_option", [False, True])
+def test_an_attribute_in_place_of_the_option_at_most_once_is_warned_of(
+    has_option: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    task = BaseTask("move", at_most_once=has_option)
+    task.at_most_once = True
+    task._check_for_mistakes()
+    assert ("at_most_once of task 'move' has no effect" in caplog.text) != has_option
