@@ -77,7 +77,10 @@ def client() -> Iterator[Client]:
 
 
 @pytest.mark.parametrize("name", FORMATS)
-def test_the_result_follows_the_file(client: Client, tmp_path: Path, name: str) -> None:
+def test_the_result_follows_the_file(
+    client: Client, tmp_path: Path, name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
     chosen = FORMATS[name]
     if not find_spec(chosen.library.partition(".")[0]):
         pytest.skip(needs_library(chosen.library.partition(".")[0]))

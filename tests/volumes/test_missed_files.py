@@ -132,7 +132,7 @@ def test_a_new_file_with_a_computed_name_repeats_the_step_or_is_named(client, to
     assert "they did not get" not in notes(run(client, top, series, step("test", "sh test.sh")))
     assert notes(run(client, top)) == "[]"
     write(top, {"in/c9.dat": "9", "late": ""})
-    assert "has: test (in/c9.dat, late);" in notes(run(client, top))
+    assert "did not get: test (in/c9.dat, late);" in notes(run(client, top))
     assert outputs(top)["series"] == b"19"
 
 
@@ -158,7 +158,7 @@ def test_a_missed_parameter_file_is_not_supplied_if_it_is_overridden(top):
 def test_a_listing_beside_an_input_names_what_it_has_lacked(client, top):
     function = "import shutil", "@task(inputs={'raw': 'in/a.txt'}, outputs=['out/f.zip'])", "def f(raw):"
     said = notes(run(client, top, *function, "    shutil.make_archive('out/f', 'zip', Path(raw).parent)", "f()"))
-    assert "has: f (in/c1.dat, " in said
+    assert "did not get: f (in/c1.dat, " in said
 
 
 def test_a_step_that_searches_the_scratch_of_another_one_is_told(client, top):
@@ -221,11 +221,11 @@ def test_files_that_a_step_removes_or_only_names_are_not_missed(client, top):
 def test_a_pattern_at_the_top_means_the_project_unless_the_step_makes_files_there(client, top):
     write(top, {"z.cal": "a\n"})
     steps = step("project", "cat *.cal || true", INPUT), step("own", "echo own > x.cal && cat *.cal && rm *.cal", INPUT)
-    assert "has: own (z.cal);" in notes(run(client, top, *steps))
+    assert "did not get: own (z.cal);" in notes(run(client, top, *steps))
     assert outputs(top) == {"project": b"a\n", "own": b"own\n"}
     kept = completed(run(client, top))
     assert not ran(kept)
-    assert "has: own (z.cal);" in notes(kept)
+    assert "did not get: own (z.cal);" in notes(kept)
     write(top, {"zz.cal": "b\n"})
     completed(run(client, top))
     assert outputs(top)["project"] == b"a\nb\n"

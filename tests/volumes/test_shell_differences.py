@@ -266,14 +266,14 @@ def test_a_new_file_that_a_compiled_program_names_is_told(client, top):
     subprocess.run(["cc", "-x", "c", "-o", top / "sim", "-"], input=source, check=True)
     assert notes(run(client, top, step("sim", "./sim"))) == "[]"
     write(top, {"input.nml": "", "notes.txt": ""})
-    assert "has: sim (input.nml);" in notes(run(client, top))
+    assert "did not get: sim (input.nml);" in notes(run(client, top))
 
     write(top, {f"runs/{number}/grid": "" for number in range(10, 50)})
     line = step("row", "cd runs/49 && ../../sim", "inputs=['runs/49/grid']")
     (top / "input.nml").unlink()
     assert notes(run(client, top, line)) == "[]"
     write(top, {"runs/49/input.nml": ""})
-    assert "has: row (runs/49/input.nml);" in notes(run(client, top))
+    assert "did not get: row (runs/49/input.nml);" in notes(run(client, top))
 
 
 @pytest.mark.skipif(not shutil.which("R"), reason="needs R")
@@ -300,7 +300,7 @@ def test_a_step_on_another_volume_names_a_folder_that_it_has_missed(client, top,
         "    Path('f').write_text(str(Path('sksam'[::-1]).is_dir()))",
         "f()",
     )
-    assert "has: f (masks);" in notes(run(client, top, *lines))
+    assert "did not get: f (masks);" in notes(run(client, top, *lines))
 
 
 @pytest.mark.parametrize(
@@ -324,7 +324,7 @@ def test_a_later_output_in_a_file_of_paths_is_only_named_if_the_step_looks_for_i
     write(top, {"paths.sh": "SUM=out/sum", "a.sh": ". ./paths.sh; echo 1", "b.sh": "cat out/sum || true"})
     lines = step("a", "sh a.sh"), step("b", "sh b.sh"), step("sum", "echo 2")
     write(top, {"out/sum": "old"})
-    assert "has: b (out/sum);" in notes(run(client, top, *lines))
+    assert "did not get: b (out/sum);" in notes(run(client, top, *lines))
     completed(run(client, top))
     assert "b" not in ran(completed(run(client, top)))
 
