@@ -171,8 +171,10 @@ def _is_stray(used: Dependency) -> bool:
     """Whether it is a file that the task has read in a folder where people also keep data, such as weights, or a
     folder there that it has searched in vain."""
     top = next((each for each in _MIXED if used.name.startswith(f"{each}/")), "")
+    if not top or used.name.startswith(tuple(states.stand_ins)):
+        return False
     kind = Kind.LISTED if used.state == ABSENT else Kind.READ
-    return bool(top) and used.kind is kind and is_own_data(used.name, top)
+    return used.kind is kind and is_own_data(used.name, top)
 
 
 def _may_mean_client(used: Dependency) -> bool:
