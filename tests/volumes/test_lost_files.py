@@ -52,7 +52,7 @@ def test_a_failure_names_the_undeclared_file(run: Run, lab: Volume) -> None:
 def test_paths_of_the_folder_fail_warn_or_pass_by_kind(run: Run, lab: Volume) -> None:
     command = 'pwd > list; pwd > a.log; echo "@PG $$(pwd)" > a.sam'
     run(ShellTask("t", command, outputs=["list", "a.log", "a.sam"], volume=lab))
-    assert "removed: t (list);" in told()
+    assert "working folders: t (list);" in told()
     with pytest.raises(UsageError, match=r"'a\.vrt'"):
         run(ShellTask("t", "pwd > a.vrt", outputs=["a.vrt"], volume=lab))
     assert not Path(lab.url, "a.vrt").exists()
