@@ -14,11 +14,12 @@ from meshflow.dependencies.check import View
 from meshflow.dependencies.observer import observer
 from meshflow.dependencies.paths import encode_record
 from meshflow.errors import MeshflowError
+from meshflow.models import task_notes
 from meshflow.models.task_data import MultiTaskData
 from meshflow.packing.datasets import dump_data, load_data
 from meshflow.protocol import dependencies
 from meshflow.protocol.dependencies import Dependency, Kind
-from meshflow.protocol.outcomes import Cause, Outcome, Topic
+from meshflow.protocol.outcomes import Cause, Note, Outcome, Topic
 from meshflow.protocol.records import State
 from meshflow.tasks.step import Step
 from meshflow.tasks.step_receipt import FoundReceipt, Result, StepReceipt
@@ -139,6 +140,8 @@ def cached_end(
     made = {file.key for files in found.result.outputs.values() for file in files}
     if missed := receipt.not_supplied(found.receipt) - made:
         remarks.tell(Topic.MISSED_FILE, step.name, format_keys(missed, 3))
+    for topic, detail in receipt.lasting_notes(found.receipt):
+        task_notes.add(Note(topic, detail, step.name.partition("[")[0]))
     value = dump_data(step.result_with(data, found.result.values, found.result.outputs))
     record = encode_record([*dict.fromkeys([*receipt.dependencies(found.receipt), *used])])
     temporary = made_by(step, found.absent) if step._temporary or found.absent else None

@@ -24,10 +24,12 @@ from meshflow.dependencies.states import file_state, status_of
 from meshflow.fingerprints.digest import digest_of
 from meshflow.fingerprints.reach import reaching
 from meshflow.ids import short_digest
+from meshflow.models import task_notes
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.task_data import MultiTaskData
 from meshflow.pickling import random_streams
 from meshflow.protocol.dependencies import ABSENT, Dependency, Kind
+from meshflow.protocol.outcomes import Topic
 from meshflow.tasks.step import Step, value_label
 from meshflow.volumes import read_ahead, run_folders
 from meshflow.volumes.checksums import FileState
@@ -52,6 +54,8 @@ DAMAGED = "its receipt is damaged"
 
 _UNNEEDED = (Kind.INPUT, Kind.INPUTS, Kind.SAVED)
 """A receipt has these as its files."""
+_LASTING = (Topic.DROPPED, Topic.CHANGED_INPUTS, Topic.REMOVED_INPUTS, Topic.OLD_SCRATCH)
+"""The notes that a kept step repeats, because the project still differs from one in which its command has run."""
 
 
 class Result(NamedTuple):
@@ -105,6 +109,7 @@ class StepReceipt:
         self.is_called = step._bound is not None
         """Whether a workflow function has called the step."""
         self._owned = step._owned_trees(files)
+        self._scratch = tuple(step._scratch)
         self._stays_in_folder = not step._has_callbacks
         self.has_named_outputs = bool(self._outputs) and ALL not in self._outputs
         named = self._outputs if self.has_named_outputs else (step.name.partition("[")[0], [*map(str, files.inputs)])
@@ -223,6 +228,10 @@ class StepReceipt:
         names = [f"{self._scripts.root}/{key}" for key in self._named_scripts if key not in self.now.inputs]
         return [Dependency(Kind.READ, name, ABSENT) for name in names if name not in known]
 
+    def lasting_notes(self, receipt: Receipt) -> Sequence[tuple[Topic, str]]:
+        """Those of the attempt with this receipt, unless the user has answered them with `scratch`."""
+        return receipt.notes if receipt.scratch == self._scratch else ()
+
     def not_supplied(self, receipt: Receipt) -> set[str]:
         """The files of the project that the step asks for, and that the attempt with this receipt did not get. Also
         the newer files that it may test for."""
@@ -313,7 +322,8 @@ class StepReceipt:
         declared = {name: [ref.key for ref in each] for name, each in result.outputs.items()}
         log = {self._log: File(state)} if self._log and (state := self.storage.state(self._log)) else {}
         made = outputs, declared, tuple(others), self.now.places, plain, origin, log, tuple(versions)
-        self._write(Receipt(self.now.parts, self.now.inputs, *made))
+        notes = tuple([(each.topic, each.detail) for each in task_notes.pending.values() if each.topic in _LASTING])
+        self._write(Receipt(self.now.parts, self.now.inputs, *made, notes, self._scratch if notes else ()))
         return plain is not None
 
     def existing_outputs(self) -> tuple[Outputs, list[str], str]:

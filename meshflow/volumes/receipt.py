@@ -14,6 +14,7 @@ from meshflow.dependencies.check import ON_DISK
 from meshflow.errors import UsageError
 from meshflow.ids import short_digest
 from meshflow.protocol.dependencies import Dependency, Kind
+from meshflow.protocol.outcomes import Topic
 from meshflow.volumes.checksums import SHA256, FileState
 from meshflow.volumes.keys import format_keys, is_outside, is_tree, validate_key
 
@@ -57,6 +58,10 @@ class Receipt(NamedTuple):
     """Its log, if it has one. The step does not run again for it."""
     versions: tuple[Dependency, ...] = ()
     """Its packages and programs. Nor does it run again for these."""
+    notes: tuple[tuple[Topic, str], ...] = ()
+    """What the user was told of files that the step wrote or removed in vain. This stays true while it is kept."""
+    scratch: tuple[str, ...] = ()
+    """The option of the step, if there are `notes`."""
 
     @property
     def key(self) -> str:
@@ -91,7 +96,8 @@ def encode(receipt: Receipt) -> bytes:
         name: {key: [*file.state, file.mode] for key, file in getattr(receipt, name).items()}
         for name in ("inputs", "outputs", "log")
     }
-    body = _dumps({"format": _FORMAT, **receipt._asdict(), **files}).encode() + b"\n"
+    notes = [(topic.value, detail) for topic, detail in receipt.notes]
+    body = _dumps({"format": _FORMAT, **receipt._asdict(), **files, "notes": notes}).encode() + b"\n"
     return f"{short_digest(body)}\n".encode() + body
 
 
@@ -115,7 +121,9 @@ def decode(data: bytes) -> Receipt | None:
         rest = dependencies, tuple(map(_text, found["places"])), found["result"], _text(found["origin"])
         versions = tuple([Dependency(Kind.PACKAGE, *map(_text, each)) for _, *each in found.get("versions", ())])
         inputs, log = _files(found["inputs"], may_be_outside=True), _files(found.get("log", {}))
-        receipt = Receipt(dict(found["parts"]), inputs, outputs, declared, *rest, log, versions)
+        notes = tuple([(Topic(topic), _text(detail)) for topic, detail in found.get("notes", ())])
+        scratch = tuple(map(_text, found.get("scratch", ())))
+        receipt = Receipt(dict(found["parts"]), inputs, outputs, declared, *rest, log, versions, notes, scratch)
     except (ValueError, TypeError, LookupError, AttributeError, RecursionError, UsageError):
         return None
     return receipt if is_sound and receipt.origin.isprintable() else None

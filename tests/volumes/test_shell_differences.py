@@ -584,3 +584,13 @@ def test_a_row_that_searches_for_its_files_is_told_of_those_that_it_lacks(client
         "b.map(a.map(__import__('meshflow').find_files('in/$s.txt')))",
     )
     assert (f"they did not get: b ({folder}a.n)" in notes(run(client, top, *lines))) is is_told
+
+
+@pytest.mark.parametrize("command", ["echo new > in/a.txt", "sed -i s/a/new/ in/a.txt", "mv in/a.txt in/b.txt"])
+def test_a_kept_step_repeats_its_notes_on_lost_changes_until_they_are_scratch(client, top, command):
+    first = run(client, top, step("edit", f"{command}; echo done"))
+    assert "in/" in notes(first)
+    second = run(client, top)
+    assert notes(second) == notes(first)
+    assert not ran(second)
+    assert notes(run(client, top, step("edit", f"{command}; echo done", "scratch=['in/*.txt']"))) == "[]"
