@@ -242,6 +242,7 @@ class Staging:
                         supplement = self._supplement_after(exc)
                         if supplement is None:
                             self._add_hints(exc, report, top)
+                            run_folders.check_running_task()  # This host's own files may have caused the failure.
                             raise
                     else:
                         supplement = self._supplement()

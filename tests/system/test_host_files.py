@@ -156,6 +156,29 @@ def test_a_host_that_cannot_watch_its_copy_still_runs_steps(project):  # noqa: F
     assert (project.on("home") / "b").read_text() == "2"
 
 
+@pytest.mark.parametrize("copy", [None, OUTDATED])
+def test_a_step_that_fails_for_the_absolute_path_of_its_input_moves(project, copy):  # noqa: F811
+    source = """
+    GAIN = HERE / "gain.txt"
+
+    @task(inputs=["gain.txt"])
+    def use():
+        note("use")
+        if not GAIN.exists() or GAIN.read_text() != "2":
+            raise ValueError("no gain")
+        return GAIN.read_text()
+
+    @workflow
+    def main():
+        return use()
+    """
+    project.create(source)
+    if copy:
+        project.create(source, copy, host="other")
+    assert project.submit(first_on_other=["use"]) == "2"
+    assert project.hosts_of("use") == ["other", "home"]
+
+
 def test_a_process_that_watches_a_copy_runs_many_tasks(project):  # noqa: F811
     source = """
     @task
