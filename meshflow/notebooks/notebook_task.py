@@ -56,7 +56,7 @@ from meshflow.volumes.keys import ALL, covers, format_keys
 if TYPE_CHECKING:
     from meshflow.dependencies.mentions import Mentions
 
-_OF_SUBMISSION = ("_submitted_code", "_submitted_notebook", "_submitted_cells")
+_OF_SUBMISSION = ("_submitted_code", "_submitted_notebook", "_submitted_cells", "_shares_output")
 _PYTHON = "python"
 
 
@@ -77,6 +77,8 @@ class NotebookTask(Step):
     _submitted_cells: list[tuple[str, object]] | None = None
     _start_folder = ""
     """The folder in the working directory in which the kernel starts (`start_folder.py`); empty: the top."""
+    _shares_output = False
+    """Whether other tasks may save their executed notebooks under the same name."""
 
     def __init__(
         self,
@@ -409,6 +411,8 @@ class NotebookTask(Step):
                 with only_cells_count, lookup_watch.unwatched():
                     notebook = self._source_of(workspace, session)
                 values = self._values(variables)
+                if staged is None and not is_diverted and self._has_own_output:
+                    observer.recording.add_write(os.path.normpath(session.output))
                 self._prepare(notebook, session, values, variables)
                 record_given_paths(observer.recording, [*values.values(), *self._env.values()])
                 cells = _code_cells(notebook) or ()
@@ -425,6 +429,11 @@ class NotebookTask(Step):
         for name, value in results.items():
             data[name] = value
         return Action(data)
+
+    @property
+    def _has_own_output(self) -> bool:
+        """Only then does its result depend on the executed notebook. Tasks that share one would never be kept."""
+        return bool(self._output.placeholders) or not (self._shares_output or self._is_row)
 
     def _other_python(self, notebook: Path) -> str:
         """That of its kernel on this host; empty: it is the Python of the task."""

@@ -11,6 +11,7 @@ Invariants:
 import glob
 import logging
 import os
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cache
@@ -40,6 +41,7 @@ from meshflow.volumes.patterns import Pattern
 from meshflow.volumes.places import local_folder_of
 
 if TYPE_CHECKING:
+    from meshflow.tasks.file_names import FileName
     from meshflow.tasks.generated_files import GeneratedFiles
     from meshflow.tasks.step import Step
 
@@ -47,6 +49,8 @@ if TYPE_CHECKING:
         """A `NotebookTask`, which this layer cannot import."""
 
         _notebook: str
+        _output: FileName
+        _shares_output: bool
 
         def _submission_warnings(self) -> list[str]: ...
 
@@ -82,6 +86,16 @@ def _warn_of_notebooks(steps: Iterable["Step"]) -> None:
     notebooks = filter(None, map(_as_notebook, steps))
     for warning in dict.fromkeys(text for each in notebooks for text in each._submission_warnings()):
         _log.warning("note: %s", warning)
+
+
+def _mark_shared_outputs(steps: Iterable["Step"], *, are_called: bool) -> None:
+    """Tell the notebooks whose executed notebooks replace each other. A task may call a notebook many times."""
+    notebooks = [*filter(None, map(_as_notebook, steps))]
+    counts = Counter(each._output.text for each in notebooks)
+    for each in notebooks:
+        vars(each).pop("_shares_output", None)  # The step of a `Dag` may have been submitted before.
+        if are_called or counts[each._output.text] > 1:
+            each._shares_output = True
 
 
 def _commands_of(step: "Step", values: Mapping[str, object]) -> list[str | Sequence[str]]:
@@ -131,6 +145,7 @@ def with_scripts(
     inputs = InputSelector(_enclosing(_project_of(workflow), [own, current_folder()]) or [own], selector.copy_of)
     inputs.select_all(steps, arguments, other_outputs)
     _warn_of_notebooks(steps)
+    _mark_shared_outputs(steps, are_called=False)
     readers.update({path: [*each] for path, each in inputs.readers.items()})
     return code
 
@@ -151,6 +166,7 @@ def select_stored_scripts(
             )
     InputSelector([project], selector.copy_of).select_all(steps, {}, [ALL])  # The outputs of other calls are not known.
     _warn_of_notebooks(steps)
+    _mark_shared_outputs(steps, are_called=True)
 
 
 def with_possible_scripts(workflow: Workflow, code: CodeSource) -> CodeSource:

@@ -1,5 +1,6 @@
 """A cached command without declared files repeats after a change of what its script reads, or the run says so."""
 
+import json
 import os
 import shutil
 import subprocess
@@ -14,7 +15,7 @@ from meshflow.dependencies.recording import Recording, ScriptUse
 from tests.skips import needs, needs_program
 from tests.volumes.pipelines import ran
 from tests.volumes.test_implicit_inputs import notes, outputs, run
-from tests.volumes.test_project_scripts import completed, packed, write
+from tests.volumes.test_project_scripts import CELL, NOTEBOOK, completed, packed, write
 
 pytestmark = pytest.mark.system
 
@@ -534,3 +535,36 @@ def test_a_cached_task_removes_a_file_again_when_it_is_back(client, top, tidy):
         write(top, {"work/a.tmp": ""})
         completed(run(client, top))
         assert not (top / "work/a.tmp").exists()
+
+
+def write_notebook(top, code):
+    write(top, {"a.ipynb": json.dumps(NOTEBOOK | {"cells": [CELL | {"source": code}]})})
+
+
+@pytest.mark.parametrize("output", ["a.out.ipynb", "out/report.ipynb"])
+def test_a_cached_notebook_leaves_the_executed_notebook_of_its_own_values(client, top, output):
+    write_notebook(top, "print('value', x)")
+    for value in (1, 2, 1):
+        completed(
+            run(client, top, f"NotebookTask('n', 'a.ipynb', output={output!r}, params={{'x': {value}}}, cache=True)()")
+        )
+        assert f"value {value}" in (top / output).read_text()
+    assert not ran(completed(run(client, top)))
+    (top / output).unlink()
+    completed(run(client, top))
+    assert "value 1" in (top / output).read_text()
+
+
+def test_a_cached_notebook_makes_its_removed_file_again(client, top):
+    write_notebook(top, "open('out/table.csv', 'w').write('1')")
+    completed(run(client, top, "NotebookTask('n', 'a.ipynb', cache=True)()"))
+    (top / "out/table.csv").unlink()
+    completed(run(client, top))
+    assert outputs(top)["table.csv"] == b"1"
+
+
+@pytest.mark.parametrize("calls", ["n.map([{'x': 1}, {'x': 2}])", "n(x=1); n(x=2)"])
+def test_cached_notebooks_that_share_their_executed_notebook_are_kept(client, top, calls):
+    write_notebook(top, "print(x)")
+    completed(run(client, top, "n = NotebookTask('n', 'a.ipynb', params=['x'], cache=True)", calls))
+    assert not ran(completed(run(client, top)))

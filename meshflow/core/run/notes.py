@@ -93,7 +93,9 @@ WORDINGS = {
         "a retry took a different path than the earlier attempt, which had called ",
         "its effects remain, and may have undone a kept call; to repeat all calls, clean up in `finally`",
     ),
-    Topic.FAILED_CLEANUP: Wording("a clean-up failed: ", "check it, and finish it by hand"),
+    Topic.FAILED_CLEANUP: Wording(
+        "a clean-up failed: ", "finish it by hand before a retry, which repeats the calls that it should have undone"
+    ),
     Topic.EARLY_CLEANUP: Wording(
         "a clean-up did not wait for calls of its block: ",
         "read their .result() in the `try` or `with` block, or if they do not need it, start them outside",
