@@ -123,6 +123,7 @@ _NOTE_STARTS = {
     Topic.HIDDEN_RELEASE: "note: programs have imported the code of the run instead of their own installation of ",
     Topic.UNSENT_SETTING: "note: called tasks do not get the changes that their callers have made to ",
     Topic.REUSED_DAGS: "note: a repeated task got its earlier sub-dags instead of new ones: ",
+    Topic.UNDECLARED_USE: "note: steps wrote files that other steps may have read in an older version: ",
 }
 _ANY_NOTE_START = tuple(_NOTE_STARTS.values())
 _TOPICS_BY_STEP = (

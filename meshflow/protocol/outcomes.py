@@ -200,6 +200,7 @@ class Topic(Enum):
     PACKAGE_COPY = "package_copy"
     UNSENT_SETTING = "unsent_setting"
     REUSED_DAGS = "reused_dags"
+    UNDECLARED_USE = "undeclared_use"
     HIDDEN_RELEASE = "hidden_release"
     PACKAGES = "packages"
     """From an owner: the packages of a node differ from the submitter's."""

@@ -35,7 +35,7 @@ class GeneratedFiles:
         # A name that consists of placeholders, such as `$sample/`, would match every script.
         self._patterns = [each for each in patterns if "".join(each[0].literals).strip("./_-")]
         self._has_vague_names = len(self._patterns) < len(patterns)
-        self._has_unnamed = any(name.text == ALL for step in steps for name in step._outputs)
+        self._with_unnamed = [step for step in steps if any(name.text == ALL for name in step._outputs)]
         self._endings = tuple({name for task in tasks if not task.has_files for name in _written_scripts(task)})
         self._known: dict[tuple[str, bool], bool] = {}
 
@@ -45,10 +45,11 @@ class GeneratedFiles:
 
     def includes(self, key: str, reader: "Step", *, is_named: bool) -> bool:
         """Whether the workflow may write a script that a step uses. `is_named`: a command spells out its name."""
-        if self._has_unnamed or (self._has_vague_names and not is_named):
+        has_unnamed = any(step is not reader for step in self._with_unnamed)
+        if has_unnamed or (self._has_vague_names and not is_named):
             values = reader._known_values(self._arguments)
             inputs = [Pattern(text) for name in reader._inputs for text in name.patterns(values)]
-            for each in inputs if self._has_unnamed else [each for each in inputs if each.wildcards]:
+            for each in inputs if has_unnamed else [each for each in inputs if each.wildcards]:
                 if each.covers(key) or not (is_named or any(each.literals)):
                     return True
         is_notebook = _is_notebook(reader)  # The output `$sample.ipynb` would match the notebook itself.

@@ -93,11 +93,15 @@ class InputSelector:
         """Those of all steps."""
         self._condensed_outputs: set[str] = set()
         self._project_outputs: tuple[str, ...] = ()
+        self._unnamed_outputs: set[str] | None = None
+        """The names that steps with the output `./` are known to write; None: no step has it, or a task may call one."""
+        self._asked: dict[str, str] = {}
+        """The undeclared files that the other steps ask for, as texts for `Pattern`, each with one such step."""
         self._scratch_counts: Counter[str] = Counter()
         self.readers: dict[str, list[Step]] = {}
         """The steps that declare or mention a file, by its absolute path."""
 
-    def select_all(self, steps: Sequence["Step"], arguments: Mapping[str, object], outputs: Iterable[str] = ()) -> None:
+    def select_all(self, steps: Sequence["Step"], arguments: Mapping[str, object], outputs: Sequence[str] = ()) -> None:
         """Call this once, when the steps have their scripts. `outputs` are patterns for the files of further steps."""
         uses = [self._use_of(step, arguments) for step in steps if step.has_files and step._job_role != "builtin"]
         for step in steps:
@@ -106,6 +110,9 @@ class InputSelector:
                 step._choose_start_folder(self._read_code(step, values)[0], values)
         self._inputs = {text for use in uses for text in use.inputs}
         written = {*outputs, *(text for use in uses for text in use.outputs)}
+        with_unnamed = [use for use in uses if ALL in use.outputs]
+        if with_unnamed and ALL not in outputs:
+            self._unnamed_outputs = {escape(name) for use in with_unnamed for name in use.mentions.written}
         self._outputs = {text: Pattern(text) for text in sorted(written)}
         self._condensed_outputs = {*condensed(written)}
         self._project_outputs = tuple(sorted(self._condensed_outputs))
@@ -122,9 +129,18 @@ class InputSelector:
                     self._drop_files_of_others(use.mentions, script)
                 elif not script.tolerates_missing_files:  # A file with the paths of a project names later outputs too.
                     use.mentions.names -= {name for name in script.names if first_writers.get(name, 0) > index}
-            required = {text for text in use.mentions.patterns if pattern_counts[text] == 1}
+            required = {text for text in use.mentions.patterns if pattern_counts[text] == 1} - _possible_patterns(use)
             self._select(use, required, _scratch_of_others(use, required, with_scratch))
+        for use in with_unnamed:
+            use.step._take_asked_by_others(self._asked)
         self._warn_of_differences(uses)
+
+    def _outputs_seen_by(self, use: _Use, outputs: Iterable[str]) -> list[str]:
+        """The output `./` may be any file, so it would hide the whole project. It does so only from steps that have it.
+        These tell the user if they write a file that another step asks for."""
+        if self._unnamed_outputs is None or ALL in use.outputs:
+            return sorted(outputs)
+        return sorted({*outputs, *self._unnamed_outputs} - {ALL})
 
     def _warn_of_differences(self, uses: Sequence[_Use]) -> None:
         """Those from the user's shell that are known before the run."""
@@ -240,7 +256,10 @@ class InputSelector:
             step._take_wanted(unavailable=sorted({*present, *elsewhere, *excess, *matched, *_data_beside(top, use)}))
             return
 
-        step._project_outputs = self._project_outputs
+        is_same_for_all = self._unnamed_outputs is None
+        step._project_outputs = (
+            self._project_outputs if is_same_for_all else tuple(self._outputs_seen_by(use, self._project_outputs))
+        )
         if mentions.uses_folder_name:
             step._folder_name = os.path.basename(self._real(top))
         computed = self._computed_in(top)
@@ -257,6 +276,9 @@ class InputSelector:
         if not (wanted or endings or templates):
             step._take_wanted(unavailable=sorted(elsewhere | excess | doubtful), **watched)
             return
+        if self._unnamed_outputs is not None and ALL not in use.outputs:
+            texts = [*map(escape, (*asked, *listed)), *guesses, *(patterns - {EVERYTHING})]
+            self._asked |= dict.fromkeys(texts, step.name)
         unusable = settings_files.unusable(top, settings)
         sidecar_outputs = {text for text in self._outputs if endings and text.endswith((*endings, "/", "}"))}
         outputs = {output for text in wanted for output in self._outputs_for(text)} | sidecar_outputs
@@ -266,7 +288,7 @@ class InputSelector:
             patterns=sorted(patterns),
             required=sorted(required & patterns),
             guesses=sorted(guesses),
-            outputs=sorted(outputs | self._condensed_outputs if templates else outputs),
+            outputs=self._outputs_seen_by(use, outputs | self._condensed_outputs if templates else outputs),
             unavailable=sorted(unusable | elsewhere | excess | doubtful),
             endings=endings,
             listed=sorted(listed),
@@ -359,6 +381,14 @@ def _doubts(
     tested = [] if use.step._trace else computed.maybe_missed(mentions, supplied, use.inputs)
     in_programs = [] if use.step._trace else computed.named_by_programs(mentions, supplied)
     return unnoticed.union(tested if mentions.searches_top else ()), [*tested, *in_programs]
+
+
+def _possible_patterns(use: _Use) -> set[str]:
+    """Those of the scripts that a command only may start, because it computes the name of its script."""
+    step = use.step
+    if step._job_role != "command":
+        return set()
+    return {text for key, script in use.scripts.items() if key not in step._named_scripts for text in script.patterns}
 
 
 def _settings_of(use: _Use, top: str) -> set[str]:

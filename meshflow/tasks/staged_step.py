@@ -71,6 +71,8 @@ class StagedStep(CallableStep):
     """Those of them whose absence no attempt records. They are in its fingerprint, so that a retry notices new ones."""
     _project_outputs: tuple[str, ...] | None = None
     """Patterns for the outputs of all steps of its workflow; None: its volume is not the project folder."""
+    _asked_by_others: tuple[tuple[str, str], ...] = ()
+    """If it has the output `./`: patterns for the undeclared files of other steps, each with the name of a step."""
     _folder_name: str = ""
     """That of the project, if its code asks for it. Its result depends on it."""
     _started_scripts: tuple[str, ...] = ()
@@ -103,6 +105,12 @@ class StagedStep(CallableStep):
             from meshflow.volumes.implicit_inputs import Wanted  # Few steps need it.
 
             self._wanted = tuple(Wanted(**{name: tuple(texts) for name, texts in fields.items()}))
+
+    def _take_asked_by_others(self, steps: Mapping[str, str]) -> None:
+        """Called at the submission."""
+        vars(self).pop("_asked_by_others", None)
+        if steps:
+            self._asked_by_others = tuple(sorted(steps.items()))
 
     def _take_started_scripts(self, keys: Sequence[str]) -> None:
         """Called at the submission."""
@@ -360,6 +368,7 @@ class StagedStep(CallableStep):
         staging.step = StepInProject(store._run, name, self._project_outputs or (), inputs, scratch, self._is_row)
         staging.start_tree = self._start_tree
         staging.folder_name = self._folder_name
+        staging.asked_by_others = self._asked_by_others
         return staging
 
     @contextmanager

@@ -68,6 +68,7 @@ _NOT_FINGERPRINTED = (
         "_named_scripts",
         "_wanted",
         "_project_outputs",
+        "_asked_by_others",
         "_environments",
         "_started_scripts",
     ),

@@ -54,8 +54,8 @@ DAMAGED = "its receipt is damaged"
 
 _UNNEEDED = (Kind.INPUT, Kind.INPUTS, Kind.SAVED)
 """A receipt has these as its files."""
-_LASTING = (Topic.DROPPED, Topic.CHANGED_INPUTS, Topic.REMOVED_INPUTS, Topic.OLD_SCRATCH)
-"""The notes that a kept step repeats, because the project still differs from one in which its command has run."""
+_LASTING = (Topic.DROPPED, Topic.CHANGED_INPUTS, Topic.REMOVED_INPUTS, Topic.OLD_SCRATCH, Topic.UNDECLARED_USE)
+"""The notes that a kept step repeats, because their causes outlast the run."""
 
 
 class Result(NamedTuple):

@@ -160,11 +160,16 @@ class MissedFiles:
                     self._empty_trees.append(tree)
 
     def _folders_of_inputs(self) -> list[str]:
-        """Those of which a listing would be a surprise. Python lists the folders of its modules."""
+        """Those of which a listing would be a surprise. Python lists the folders of its modules, and the packages
+        above them."""
         if not lookup_watch.sees_listings(self._top):
             return []
         implicit = self._files.implicit
         of_code = {tree for key in self._files.code for tree in trees_of(key)[-1:]}
+        above_modules = {tree for key in self._files.code if key.endswith(".py") for tree in trees_of(key)}
+        if not above_modules <= of_code:
+            data = self._keys_of(self._files.inputs).difference(self._files.code)
+            of_code |= above_modules.difference(tree for key in data for tree in trees_of(key))
         trees = (tree for tree in self._upper_trees() if tree not in of_code)
         return [tree for tree in trees if implicit is None or not implicit.is_searched(tree)]
 

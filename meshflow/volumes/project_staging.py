@@ -15,6 +15,7 @@ from meshflow.volumes import remarks
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.keys import covers, fits_scratch, format_keys, is_outside, is_tree
 from meshflow.volumes.missed_files import AttemptFiles, MissedFiles, Misses, partial_trees
+from meshflow.volumes.patterns import Pattern, with_prefix
 from meshflow.volumes.places import folder_of
 from meshflow.volumes.project_names import StepInProject
 from meshflow.volumes.staging import Staging
@@ -34,6 +35,8 @@ class ProjectStaging(Staging):
     """The subfolder in which its code starts."""
     folder_name = ""
     """The exact name of the project, if its code asks for that."""
+    asked_by_others: Sequence[tuple[str, str]] = ()
+    """Patterns for the files that other steps use without declaring them, each with the name of such a step."""
     _missed_files: MissedFiles
     _dependencies: list[Dependency]
     """Those on the supplied files. Before the check of absolute paths, they would count as uses of this host's disk."""
@@ -111,7 +114,17 @@ class ProjectStaging(Staging):
         produced = super()._publish_outputs(outputs, folder)
         if replaced:
             remarks.tell(Topic.APPENDED_OUTPUT, self._task, format_keys(replaced, 3))
+        self._tell_other_users(sorted(produced.keys() - {*outputs}))
         return produced
+
+    def _tell_other_users(self, unnamed: Sequence[str]) -> None:
+        """For the files of the output `./`. The submission could not check that their users come later."""
+        uses: list[str] = []
+        for text, step in self.asked_by_others:
+            pattern = Pattern(text)
+            uses += [f"{key} in {step}" for key in with_prefix(unnamed, pattern.literals[0]) if pattern.covers(key)]
+        if uses:
+            remarks.tell(Topic.UNDECLARED_USE, self._task, format_keys(uses, 3))
 
     def _appended_outputs(self, outputs: Sequence[str], folder: str) -> list[str]:
         """Those that the step would have extended in the project."""

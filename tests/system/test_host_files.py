@@ -476,6 +476,12 @@ def test_the_root_folder_is_no_data():
     assert disk_notes(record, [], "home") == []
 
 
+@pytest.mark.parametrize("submitter", ["home", "me@laptop"])
+def test_a_url_is_no_file_of_the_host(submitter):
+    record = encode(Record("other", (Dependency(Kind.READ, "//example.org/data/a.csv", ""),)))
+    assert disk_notes(record, [], submitter) == []
+
+
 GIVEN_PATH = """
 from pathlib import Path
 from meshflow import NotebookTask, ShellTask, workflow

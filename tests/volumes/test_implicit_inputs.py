@@ -635,3 +635,35 @@ def test_steps_that_share_a_script_do_not_get_the_files_of_each_other(client: Cl
 def test_a_settings_file_that_a_step_writes_is_an_output(client: Client, top: Path) -> None:
     make = "ShellTask('make', 'echo tool > .toolrc', outputs=['.toolrc'])()"
     assert "use (.toolrc)" in notes(run(client, top, make, step("use", "nproc")))
+
+
+def test_the_unnamed_outputs_of_one_step_hide_no_files_from_the_others(client: Client, top: Path) -> None:
+    write(top, {"sample-2.txt": "computed\n"})
+    lines = (
+        "ShellTask('any', 'echo 1 > figure.svg', outputs=['./'])()",
+        step("named", "cat exclude.txt || echo none"),
+        step("computed", "cat sample-`expr 1 + 1`.t`echo xt`"),
+    )
+    assert "did not get" not in notes(run(client, top, *lines))
+    assert outputs(top) == {"named": b"b\n", "computed": b"computed\n"}
+
+
+@pytest.mark.parametrize("name", ["table.csv", "`echo table`.`echo csv`"])
+def test_an_undeclared_use_of_an_unnamed_output_is_told_in_each_run(client: Client, top: Path, name: str) -> None:
+    write(top, {"table.csv": "old\n"})
+    lines = f"ShellTask('any', 'echo new > {name}', outputs=['./'])()", step("use", "cat table.csv || true")
+    assert "(table.csv" in notes(run(client, top, *lines))
+    assert "(table.csv" in notes(run(client, top))
+
+
+def test_a_declared_script_of_the_only_step_with_unnamed_outputs_has_its_modules(client: Client, top: Path) -> None:
+    write(top, {"one.py": "import helper\nopen('made', 'w').write(helper.WORD)", "helper.py": "WORD = 'word'"})
+    task = "ShellTask('s', '$python $name.py', inputs=['$name.py'], outputs=['./'])"
+    completed(run(client, top, f"{task}.map([{{'name': 'one'}}])"))
+    assert (top / "made").read_text() == "word"
+
+
+def test_the_import_of_a_namespace_package_is_no_listing(client: Client, top: Path) -> None:
+    files = {"src/steps/a.py": "from src.tools.words import WORD\nprint(WORD)", "src/tools/words.py": "WORD = 1"}
+    write(top, files | {"src/other/b.py": ""})
+    assert notes(run(client, top, step("a", "$python src/steps/a.py", "env={'PYTHONPATH': '.'}"))) == "[]"

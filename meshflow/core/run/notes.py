@@ -168,6 +168,10 @@ WORDINGS = {
         "steps ran again with undeclared files that they had looked for: ",
         "to run them only once, declare these files in inputs=",
     ),
+    Topic.UNDECLARED_USE: Wording(
+        "steps wrote files that other steps may have read in an older version: ",
+        "name these files in the outputs= of the writer, and in the inputs= of the readers",
+    ),
     Topic.OLD_SCRATCH: Wording(
         "steps got the project's copies of files that other steps discard as scratch: ",
         "declare them in inputs=, and if a step writes them, in its outputs=",

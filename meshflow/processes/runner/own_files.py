@@ -183,6 +183,8 @@ def _may_mean_client(used: Dependency) -> bool:
     is_removed = used.kind is Kind.WROTE and used.state == ABSENT
     if is_removed or used.kind is Kind.LINK or used.state == FOLDER or used.name.startswith(tuple(states.stand_ins)):
         return False
+    if _is_rest_of_url(used):
+        return False
     top = next((each for each in _OF_CLIENT if used.name.startswith(f"{each}/")), "/")
     if not (_matters(used) or _PLAIN_PATH.fullmatch(used.name)) or not _has_data_name(used.name, top):
         return False
@@ -197,12 +199,17 @@ def _used_paths(record: bytes) -> Iterable[Dependency]:
 
 def _matters(used: Dependency) -> bool:
     """Whether another host could give another result. A folder matters only by its files."""
-    if used.kind is Kind.LINK or used.state == FOLDER or used.name == "/":
+    if used.kind is Kind.LINK or used.state == FOLDER or used.name == "/" or _is_rest_of_url(used):
         return False
     if used.state != ABSENT or used.kind not in (Kind.READ, Kind.EXISTS):
         return True
     disk = used.name.split("/")[1]
     return disk in _DATA_DISKS or posix.access(f"/{disk}", os.F_OK)
+
+
+def _is_rest_of_url(used: Dependency) -> bool:
+    """The words of a script end at a colon, so `https://host/a` gives the path `//host/a`."""
+    return used.state == ABSENT and used.name.startswith("//")
 
 
 def _notes(topic: Topic, host: str, used: Iterable[Dependency]) -> list[Note]:
