@@ -46,8 +46,10 @@ class UsedScripts:
             if reader.found.has_absolute_paths:
                 self.relative = ScriptReader(self._start, self._env, scripts.folder).read(commands) & self.keys
                 direct = ScriptReader(NOWHERE, self._env, scripts.folder, scripts.project).read(commands) & self.keys
-                self.absolute = direct | (reader.keys_of(reader.found.of_project) & self.keys)
-                self.relative |= self.keys - self.absolute
+                spelled = direct | (reader.keys_of(reader.found.of_project) & self.keys)
+                indirect = self.keys - spelled - self.relative  # As modules that are found through `PYTHONPATH`.
+                self.absolute = spelled | indirect
+                self.relative |= indirect
             self._dependencies = {key: scripts.dependency(key) for key in sorted(self.keys)}
         is_isolated = step.has_files and not reader.found.has_absolute_paths
         observer.record_scripts(

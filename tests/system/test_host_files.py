@@ -514,3 +514,20 @@ def test_a_step_that_is_given_the_path_of_the_project_moves_or_is_named(project,
         assert f"{OWN_DISK}: inputs on other ({project.path})" in project.said
     else:
         assert project.files()["project/out"] == b"new"
+
+
+@pytest.mark.parametrize("copy", [None, "old"])
+@pytest.mark.parametrize("options", ["'python src/s.py', env=dict(PYTHONPATH=TOP)", "f'PYTHONPATH={TOP} python src/s.py'"])
+def test_a_script_imports_the_submitted_module_through_the_path_of_the_project(project, options, copy):  # noqa: F811
+    source = f"""
+    TOP = str(HERE)
+    step = ShellTask("step", {options}, outputs=["out"], callback_init=lambda *_: note("step"))
+    flow = workflow(lambda: step(), name="flow")
+    """
+    script = {"src/s.py": "from src.words import WORD\nopen('out', 'w').write(WORD)"}
+    project.create(source, script | {"src/words.py": "WORD = 'new'"})
+    if copy:
+        project.create(source, script | {"src/words.py": f"WORD = {copy!r}"}, host="other")
+    project.submit(first_on_other=["step"])
+    assert project.code == 0
+    assert project.files()["project/out"] == b"new"
