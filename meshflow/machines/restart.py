@@ -32,6 +32,7 @@ from meshflow.protocol.requests import ListNodes
 from meshflow.protocol.structs import Struct, replace
 from meshflow.session.connection.connect import open_mesh
 from meshflow.version import BUILD, __version__
+from meshflow.volumes.keys import format_keys
 
 _HERE = "here"
 _VERSION = f"{__version__} build {BUILD}"
@@ -199,6 +200,8 @@ class Restart:
                 self._check_successor(turn, successor, "it goes on as it was")
             elif status is not None and not is_told and (status.running or time.monotonic() > slow_at):
                 what = f"running tasks ({len(status.running)})" if status.running else "the store to take its work"
+                names = format_keys([name for _, name, _ in status.running], 3)
+                what += f": {names} (see `meshflow explain`)" if names else ""
                 self._notify(f"node {old.name} waits for {what}; to cut that short, on {old.host}: kill {old.pid}")
                 is_told = True
             time.sleep(_POLL_S)

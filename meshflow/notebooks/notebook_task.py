@@ -217,8 +217,16 @@ class NotebookTask(Step):
             (start_folder.moves_to_top(folder, cells) if self.has_files else start_folder.moves_up(cells))
             or start_folder.is_written_for(folder, mentions, declared, project)
             or start_folder.needs_folder(folder, cells, mentions, declared, project)
+            or (self._hidden_modules() and start_folder.needs_own_modules(folder, cells, mentions, declared, project))
         ):
             self._start_folder = folder
+
+    def _hidden_modules(self) -> list[str]:
+        from meshflow.notebooks import start_folder  # Task processes do not need it.
+
+        scripts = self._submitted_scripts()
+        folder = os.path.dirname(self._submitted_notebook)
+        return start_folder.hidden_modules(folder, scripts.keys, local_name(scripts.project))
 
     @property
     def _submitted_sources(self) -> list[str]:
@@ -230,6 +238,12 @@ class NotebookTask(Step):
         from meshflow.notebooks import start_folder  # Few notebooks need it.
 
         return start_folder.moves_to_top(self._start_folder, self._submitted_sources)
+
+    @property
+    def _works_in_own_folder(self) -> bool:
+        if self._workspace is not None:
+            return not os.path.dirname(self._notebook)
+        return bool(self._start_folder) and not self._moves_to_top
 
     def _submission_warnings(self) -> list[str]:
         """Called at the submission, when it has its start folder: what may give other results than are meant."""
@@ -262,13 +276,15 @@ class NotebookTask(Step):
             return []
         cells = self._submitted_sources
         paths = start_folder.doubtful_paths(folder, cells, local_name(self._submitted_scripts().project))
+        paths += self._hidden_modules()
         doubt = "its change of folder" if start_folder.always_moves_up(cells) else format_keys(paths, 3)
         if not doubt:
             return []
         advice = "write its paths from the top, or begin it with a %cd to the top"
+        own_folder = f"to start it there, name it {os.path.basename(self._notebook)!r} with workspace={folder!r}"
         return [
             f"the notebook {self._notebook} starts at the top of the project, and not in {folder}/ as in Jupyter, so "
-            f"{doubt} may lead to the wrong place; {advice if self.has_files else 'choose its folder with workspace='}"
+            f"{doubt} may lead to the wrong place; {advice if self.has_files else own_folder}"
         ]
 
     def _labels_with_defaults(self, cells: cell_names.Cells) -> set[str]:
@@ -313,6 +329,8 @@ class NotebookTask(Step):
         if not roots or importer.active is None:
             return keys, {}
         on_node = [importer.active.python_path, *(f"{scripts.folder}/{root}" for root in roots)]
+        if roots[0] == os.path.dirname(notebook) and self._works_in_own_folder:  # Its modules hide those at the top.
+            on_node.insert(0, on_node.pop(1))
         return keys, {"PYTHONPATH": ":".join(on_node if self._image is None else roots)}
 
     def _cells_on_node(self) -> object:

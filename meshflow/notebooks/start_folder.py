@@ -81,6 +81,29 @@ def needs_folder(folder: str, cells: Sequence[str], found: Mentions, declared: S
     return has_own_file and is_written_for(folder, found, declared, project, has_own_file=True)
 
 
+def hidden_modules(folder: str, scripts: Iterable[str], project: str) -> list[str]:
+    """Those among the keys of a notebook's scripts that are beside it, while the top has another file of their name.
+    The paths start at this folder."""
+    beside = (key.removeprefix(f"{folder}/") for key in scripts if key.startswith(f"{folder}/") and key.endswith(".py"))
+    return [path for path in beside if _is_twice(folder, path, project)]
+
+
+def needs_own_modules(
+    folder: str, cells: Sequence[str], found: Mentions, declared: Sequence[str], project: str
+) -> bool:
+    """For a notebook with `hidden_modules`: whether none of its paths leads to a file only from the top."""
+    if _changes_folder(cells, mentions_in(cells)):
+        return False
+    names = {path for path in found.names if not os.path.isfile(f"{project}/{folder}/{path}")}
+    return is_written_for(folder, replace(found, names=names), declared, project, has_own_file=True)
+
+
+def _is_twice(folder: str, path: str, project: str) -> bool:
+    """Whether a path leads to another file from this folder than from the top."""
+    places = f"{project}/{path}", f"{project}/{folder}/{path}"
+    return all(map(os.path.isfile, places)) and not os.path.samefile(*places)
+
+
 def _changes_folder(cells: Iterable[str], mentions: Mentions) -> bool:
     """Then it is not known where its paths start."""
     in_commands = bool(mentions.started_elsewhere) or any(call[0] in _ENTERING for call in mentions.calls)
@@ -90,9 +113,7 @@ def _changes_folder(cells: Iterable[str], mentions: Mentions) -> bool:
 def doubtful_paths(folder: str, cells: Sequence[str], project: str) -> list[str]:
     """The paths that lead to another file from the top than from this folder, or out of the project."""
     mentions = mentions_in(cells)
-    beside = {path for path in mentions.names if os.path.isfile(f"{project}/{folder}/{path}")}
-    twice = {path for path in beside if os.path.isfile(f"{project}/{path}")}
-    different = {path for path in twice if not os.path.samefile(f"{project}/{path}", f"{project}/{folder}/{path}")}
+    different = {path for path in mentions.names if _is_twice(folder, path, project)}
     return sorted(different if _changes_folder(cells, mentions) else different | _climbing(folder, mentions))
 
 

@@ -94,7 +94,7 @@ class InputSelector:
         self._condensed_outputs: set[str] = set()
         self._project_outputs: tuple[str, ...] = ()
         self._unnamed_outputs: set[str] | None = None
-        """The names that steps with the output `./` are known to write; None: no step has it, or a task may call one."""
+        """The names that steps with the output `./` are known to write; None: there are none, or called ones."""
         self._asked: dict[str, str] = {}
         """The undeclared files that the other steps ask for, as texts for `Pattern`, each with one such step."""
         self._scratch_counts: Counter[str] = Counter()
@@ -135,12 +135,16 @@ class InputSelector:
             use.step._take_asked_by_others(self._asked)
         self._warn_of_differences(uses)
 
-    def _outputs_seen_by(self, use: _Use, outputs: Iterable[str]) -> list[str]:
+    def _outputs_seen_by(self, use: _Use, outputs: tuple[str, ...]) -> tuple[str, ...]:
         """The output `./` may be any file, so it would hide the whole project. It does so only from steps that have it.
         These tell the user if they write a file that another step asks for."""
         if self._unnamed_outputs is None or ALL in use.outputs:
-            return sorted(outputs)
-        return sorted({*outputs, *self._unnamed_outputs} - {ALL})
+            return outputs
+        return tuple(sorted({*outputs, *self._unnamed_outputs} - {ALL}))
+
+    def _add_asked(self, use: _Use, names: Iterable[str], patterns: Iterable[str]) -> None:
+        if self._unnamed_outputs is not None and ALL not in use.outputs:
+            self._asked |= dict.fromkeys([*map(escape, names), *patterns], use.step.name)
 
     def _warn_of_differences(self, uses: Sequence[_Use]) -> None:
         """Those from the user's shell that are known before the run."""
@@ -256,10 +260,7 @@ class InputSelector:
             step._take_wanted(unavailable=sorted({*present, *elsewhere, *excess, *matched, *_data_beside(top, use)}))
             return
 
-        is_same_for_all = self._unnamed_outputs is None
-        step._project_outputs = (
-            self._project_outputs if is_same_for_all else tuple(self._outputs_seen_by(use, self._project_outputs))
-        )
+        step._project_outputs = self._outputs_seen_by(use, self._project_outputs)
         if mentions.uses_folder_name:
             step._folder_name = os.path.basename(self._real(top))
         computed = self._computed_in(top)
@@ -276,19 +277,15 @@ class InputSelector:
         if not (wanted or endings or templates):
             step._take_wanted(unavailable=sorted(elsewhere | excess | doubtful), **watched)
             return
-        if self._unnamed_outputs is not None and ALL not in use.outputs:
-            texts = [*map(escape, (*asked, *listed)), *guesses, *(patterns - {EVERYTHING})]
-            self._asked |= dict.fromkeys(texts, step.name)
+        self._add_asked(use, asked | listed, guesses | (patterns - {EVERYTHING}))
         unusable = settings_files.unusable(top, settings)
-        sidecar_outputs = {text for text in self._outputs if endings and text.endswith((*endings, "/", "}"))}
-        outputs = {output for text in wanted for output in self._outputs_for(text)} | sidecar_outputs
         step._take_wanted(
             settings=sorted((settings | hidden) - unusable),
             names=sorted(asked),
             patterns=sorted(patterns),
             required=sorted(required & patterns),
             guesses=sorted(guesses),
-            outputs=self._outputs_seen_by(use, outputs | self._condensed_outputs if templates else outputs),
+            outputs=self._outputs_among(use, wanted, endings),
             unavailable=sorted(unusable | elsewhere | excess | doubtful),
             endings=endings,
             listed=sorted(listed),
@@ -300,6 +297,13 @@ class InputSelector:
         )
         if unwatched := hidden | {name for name in present - settings if not _is_file_name(name)}:
             step._project_files = tuple(sorted(unwatched))
+
+    def _outputs_among(self, use: _Use, wanted: Iterable[str], endings: Sequence[str]) -> tuple[str, ...]:
+        """For `Wanted.outputs`: those that may include a file which the step asks for."""
+        outputs = {output for text in wanted for output in self._outputs_for(text)}
+        outputs.update(text for text in self._outputs if endings and text.endswith((*endings, "/", "}")))
+        outputs.update(self._condensed_outputs if use.values.templates else ())
+        return self._outputs_seen_by(use, tuple(sorted(outputs)))
 
     def _watched(self, top: str, use: _Use, maybe_missed: list[str]) -> dict[str, list[str]]:
         """The fields of `Wanted` that supply no files."""

@@ -88,6 +88,7 @@ class UsedScripts:
             return
         yield Launch(self._commands, staged)
         if edited := self._outdated(places):
+            task_notes.add(Note(Topic.OWN_PACKAGE, f"{places[edited[0]]}, which was edited while its task ran"))
             observer.add(Dependency(Kind.UNKNOWN, f"{edited[0]} was edited while the task ran"))
 
     def _record_host_data(self, outdated: Mapping[str, str], cwd: str) -> None:

@@ -122,3 +122,27 @@ def test_a_notebook_that_enters_a_folder_stays_at_the_top(client: Client, top: P
     write_notebook(top, "notebooks/n.ipynb", "import os\nos.chdir('data')\nopen('../made.txt', 'w').write('1')")
     completed(client.submit_packed(packed(top, "NotebookTask('n', 'notebooks/n.ipynb')()")))
     assert (top / "made.txt").exists()
+
+
+TWINS = {"words.py": "WORD = 'top'", "notebooks/words.py": "WORD = 'own'", "notebooks/first.py": "from words import *"}
+
+
+@pytest.mark.system
+@pytest.mark.parametrize(
+    "options",
+    ["'notebooks/n.ipynb'", "'notebooks/n.ipynb', outputs=['notebooks/n']", "'n.ipynb', workspace='notebooks'"],
+)
+@pytest.mark.parametrize("module", ["words", "first"])
+def test_a_notebook_imports_the_module_beside_it(client: Client, top: Path, module: str, options: str) -> None:
+    write(top, TWINS)
+    source = f"import {module}\nopen('n', 'w').write({module}.WORD + open('params.txt').read())"
+    write_notebook(top, "notebooks/n.ipynb", source)
+    completed(client.submit_packed(packed(top, f"NotebookTask('n', {options})()")))
+    assert (top / "notebooks/n").read_text() == "ownown"
+
+
+def test_the_submission_warns_if_the_top_hides_a_module(top: Path, caplog: pytest.LogCaptureFixture) -> None:
+    write(top, TWINS)
+    write_notebook(top, "notebooks/n.ipynb", "import words\nopen('data/a.csv')")
+    packed(top, "NotebookTask('n', 'notebooks/n.ipynb')()")
+    assert "words.py may lead to the wrong place" in caplog.text

@@ -517,7 +517,9 @@ def test_a_step_that_is_given_the_path_of_the_project_moves_or_is_named(project,
 
 
 @pytest.mark.parametrize("copy", [None, "old"])
-@pytest.mark.parametrize("options", ["'python src/s.py', env=dict(PYTHONPATH=TOP)", "f'PYTHONPATH={TOP} python src/s.py'"])
+@pytest.mark.parametrize(
+    "options", ["'python src/s.py', env=dict(PYTHONPATH=TOP)", "f'PYTHONPATH={TOP} python src/s.py'"]
+)
 def test_a_script_imports_the_submitted_module_through_the_path_of_the_project(project, options, copy):  # noqa: F811
     source = f"""
     TOP = str(HERE)
