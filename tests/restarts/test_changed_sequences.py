@@ -146,3 +146,29 @@ def test_the_plan_does_not_name_a_kept_parent_with_files(story, monkeypatch):
     assert story.finish() is State.FAILED
     assert Path("made.txt").read_text() == "made"
     assert story.run.plan_retry().notices == ()
+
+
+WITH_CLASS = """
+class Bank:
+    def withdraw(self):
+        return 1
+
+    def deposit(self):
+        return 1 / 0
+
+withdraw = task(Bank().withdraw)
+deposit = task(Bank().deposit)
+
+@task
+def root(folder, x):
+    withdraw().result()
+    return deposit().result() + 2
+"""
+
+
+@pytest.mark.parametrize(("old", "new", "is_reported"), [("1 / 0", "1", True), ("+ 2", "+ 3", False)])
+def test_the_plan_says_that_an_edited_method_repeats_the_calls_of_its_class(story, old, new, is_reported):
+    story.start(WITH_CLASS)
+    assert story.finish() is State.FAILED
+    Path("flow.py").write_text(Path("flow.py").read_text().replace(old, new))
+    assert ("A method of Bank has changed" in str(story.run.plan_retry())) == is_reported

@@ -114,6 +114,8 @@ class CallOffers:
     def doubts(self) -> Iterator[str]:
         """Sentences for the plan."""
         yield from self.reviews.doubts()
+        for name in self._edited_classes():
+            yield f"A method of {name} has changed, so all finished calls that use this class run again."
         for caller, (setup, loop) in self._archive.undone.kept_loops.items():
             if self._is_open(caller):
                 yield f"{setup} runs again, but finished calls of {loop} are kept; if it resets them, start a new run."
@@ -127,6 +129,14 @@ class CallOffers:
         for task in self._archive.tasks.values():
             if _is_given_up(task) and self._is_open(task.path) and not self._has_changed_root(task.path):
                 yield f"A call of {task.defined_as} stays cancelled; to repeat it, add --again {task.defined_as}."
+
+    def _edited_classes(self) -> list[str]:
+        """Those that the callers of offered results use."""
+        offered = (task.path for task in self._archive.tasks.values() if task.end and self._is_open(task.path))
+        roots = {self._root(path): None for path in offered} if self._dag.edited else {}
+        numbers = (self._map_number(root) for root in roots if root is not None)
+        changes = (self._dag.edited[number] for number in numbers if number in self._dag.edited)
+        return [*{name: None for change in changes for name in change.classes}]
 
     def _lost_lines(self) -> Iterator[tuple[str, str]]:
         """The functions of kept calls, each with a file to which it has appended, and which its caller has written."""

@@ -162,6 +162,12 @@ class CodeChange(Struct):
     ingredients: tuple[str, ...] = ()
     """The names of the parts of its fingerprint that differ, as far as they are known."""
 
+    @property
+    def classes(self) -> list[str]:
+        """Those with an edited method. A fingerprint has the whole class of each object that a task uses."""
+        qualified = (name.partition(" in ")[0].split(".") for name in self.ingredients if " in " in name)
+        return [parts[0] for parts in qualified if len(parts) == 2 and all(map(str.isidentifier, parts))]
+
     def __str__(self) -> str:
         names = self.ingredients
         more = f" and {len(names) - _MAX_NAMED} more" if len(names) > _MAX_NAMED else ""
