@@ -80,11 +80,14 @@ def percentile(values: Sequence[float], share: float) -> float:
 
 
 def answer(script: str, measure: Callable[[], Report], *, is_update: bool = False) -> None:
-    """Measure, print the table, and write it to `results/<script>.json`. Who is told to end leaves nothing running."""
+    """Measure and print the table. If the README shows it, write it to `results/<script>.json`. After SIGTERM, nothing
+    is left running."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     load = os.getloadavg()
     report = measure()
     show(report)
+    if f"<!-- measured: {script} " not in (ROOT / "benchmarks" / "README.md").read_text(encoding="utf-8"):
+        return
     path = save(report, script, load, is_update=is_update)
     print(f"written to {path.relative_to(ROOT)}; load average before: {load[0]:.1f}", flush=True)
 
