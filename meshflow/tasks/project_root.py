@@ -95,6 +95,21 @@ def warn_of_earlier_outputs(folder: str, steps: Sequence["Step"], arguments: Map
             return
 
 
+def warn_of_sheet_above(folder: str, steps: Sequence["Step"]) -> None:
+    """Warn before the first outputs go to the script's `folder`, if a sample sheet is only in the folder above it."""
+    current = current_folder()
+    if run_folders.active is not None or not key_in(current, folder) or os.path.isdir(f"{folder}/{RESERVED}"):
+        return
+    sheets = (local_folder_of(step.volume) for step in steps if step._job_role == "builtin" and step._inputs)
+    is_above = any(f"{each}/".startswith(f"{current}/") and not f"{each}/".startswith(f"{folder}/") for each in sheets)
+    if is_above and any(step._outputs for step in _on_default_volume(folder, steps)):
+        _log.warning(
+            "note: the steps write to %s, beside the script; to use the current folder, give the workflow "
+            "volume=Volume('project', %r)",
+            *(folder, current),
+        )
+
+
 def _on_default_volume(folder: str, steps: Sequence["Step"]) -> list["Step"]:
     default = "project", source_name(folder)
     return [step for step in steps if step.volume is None or (step.volume.name, step.volume.url) == default]

@@ -334,15 +334,16 @@ class Step(StagedStep):
     @staticmethod
     def _root_above(workflow: "Workflow", dags: Sequence[Dag], arguments: Mapping[str, object]) -> str:
         from meshflow.sources.project import project_folder  # Task processes do not need these.
-        from meshflow.tasks.project_root import root_above, warn_of_earlier_outputs, warn_of_two_folders
+        from meshflow.tasks import project_root
 
         tasks = [task for dag in dags for task in dag.tasks]
         steps = [task for task in tasks if isinstance(task, Step)]
         folder = project_folder(next(iter(workflow.functions), None))
-        root = root_above(folder, steps, arguments)
+        root = project_root.root_above(folder, steps, arguments)
         if not root:
-            warn_of_two_folders(folder, steps, tasks)
-            warn_of_earlier_outputs(folder, steps, arguments)
+            project_root.warn_of_two_folders(folder, steps, tasks)
+            project_root.warn_of_earlier_outputs(folder, steps, arguments)
+            project_root.warn_of_sheet_above(folder, steps)
         return root
 
     @staticmethod

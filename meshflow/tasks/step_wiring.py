@@ -16,6 +16,7 @@ from meshflow.tasks.call_arguments import check_pairing, wire_argument, wire_lis
 from meshflow.tasks.default_volume import project_volume
 from meshflow.tasks.mapping import inside_lists
 from meshflow.tasks.row_files import MergedMap
+from meshflow.tasks.signatures import returns_nothing
 from meshflow.tasks.step_call import StepCall, UniqueOutputs, result_argument
 from meshflow.tasks.step_graph import (
     carried_steps,
@@ -217,9 +218,11 @@ def _picks(wiring: Wiring, step: "Step") -> dict[str, str]:
     picks = {}
     for keyword, value in step._keywords.items() if step._takes_values else ():
         parent = step_of(wiring, value.task) if type(value) is ValueOf else None
-        if parent is None or not parent._takes_values or keyword not in (step.value_names or (keyword,)):
+        if parent is None or keyword not in (step.value_names or (keyword,)):
             continue
-        own = (*parent.result_names, *parent._outputs.labels)
+        if not parent._takes_values and not _is_row_of_outputs(parent, step, keyword):
+            continue
+        own = (*(parent.result_names if parent._takes_values else ()), *parent._outputs.labels)
         if keyword not in own and len(own) != 1 and step.value_names is not None:
             raise UsageError(
                 f"task {step.name!r} uses {keyword!r}, and is given the step {parent.name!r} for it, whose results and "
@@ -228,6 +231,13 @@ def _picks(wiring: Wiring, step: "Step") -> dict[str, str]:
         if keyword in own or len(own) == 1:
             picks[keyword] = keyword if keyword in own else own[0]
     return picks
+
+
+def _is_row_of_outputs(parent: "Step", step: "Step", keyword: str) -> bool:
+    """Whether a function gives `step` a row that is only useful for its paths. A notebook may want the whole row."""
+    labels = parent._outputs.labels
+    is_wanted = keyword in labels or (bool(labels) and step._job_role == "command")
+    return is_wanted and returns_nothing(vars(parent).get("_function"))
 
 
 def _has_foreseeable_outputs(wiring: Wiring, step: "Step", follows: Sequence[str]) -> bool:

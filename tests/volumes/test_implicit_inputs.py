@@ -667,3 +667,30 @@ def test_the_import_of_a_namespace_package_is_no_listing(client: Client, top: Pa
     files = {"src/steps/a.py": "from src.tools.words import WORD\nprint(WORD)", "src/tools/words.py": "WORD = 1"}
     write(top, files | {"src/other/b.py": ""})
     assert notes(run(client, top, step("a", "$python src/steps/a.py", "env={'PYTHONPATH': '.'}"))) == "[]"
+
+
+def test_a_script_whose_only_source_is_a_sheet_above_it_says_where_it_writes(
+    client: Client, top: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.chdir(top)
+    write(top, {"samples.csv": "sample\na\n"})
+    completed(run(client, top / "workflow", WRITE, "copy.map(read_rows('samples.csv'))"))
+    assert caplog.text.count(f"the steps write to {top}/workflow") == 1
+    packed(top / "workflow")
+    assert caplog.text.count("the steps write to") == 1
+
+
+@pytest.mark.parametrize(
+    ("label", "body", "expected"),
+    [("made", "", b"out/made\n"), ("other", "", b"out/made\n"), ("other", "; return 'result'", b"result\n")],
+)
+def test_a_function_with_an_output_is_a_keyword_argument_like_a_command(
+    client: Client, top: Path, label: str, body: str, expected: bytes
+) -> None:
+    lines = (
+        f"@task(outputs={{{label!r}: 'out/made'}})",
+        f"def make(): Path('out/made').touch(){body}",
+        "ShellTask('use', 'echo $made > out/use', outputs=['out/use'])(made=make())",
+    )
+    completed(run(client, top, *lines))
+    assert outputs(top)["use"] == expected
