@@ -118,6 +118,8 @@ class Dependency(NamedTuple):
 
 TRACED = Dependency(Kind.EXISTS, "/", FOLDER, "traced")
 """Marks the record of a traced attempt. It always holds, so a task that is not traced accepts such a result too."""
+TRIGGER = Dependency(Kind.EXISTS, "/", FOLDER, "trigger")
+"""Marks the records of a task that reads `signal.is_stopped` and starts dags. It always holds too."""
 
 
 class Record(NamedTuple):

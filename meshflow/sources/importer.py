@@ -301,8 +301,7 @@ def _missing_file_hint(exc: FileNotFoundError, origin: Origin) -> str:
             return f"{path} was too large to be taken along with the run; copy it to this node"
     name = exc.filename if isinstance(exc.filename, str) else ""
     if name and not os.path.isabs(name) and any(os.path.exists(os.path.join(root, name)) for root in origin.roots):
-        advice = f"declare it in inputs=, or use Path(__file__).parent / {name!r}"
-        return f"{name!r} is beside the script, where tasks do not start: {advice}"
+        return f"{name!r} is in the project, where this task has not started: submit from that folder with --here"
     return ""
 
 

@@ -139,7 +139,7 @@ def test_failure_note_explains_what_node_is_missing(origin: Origin) -> None:
         == failure_hint(FileNotFoundError(2, "No file", "other.npy"))
         == ""
     )
-    assert "Path(__file__).parent / 'flow.py'" in failure_hint(FileNotFoundError(2, "No file", "flow.py"))
+    assert "'flow.py' is in the project" in failure_hint(FileNotFoundError(2, "No file", "flow.py"))
 
 
 def test_package_data_omitted_from_snapshot_is_read_from_original_path(

@@ -140,6 +140,63 @@ def test_the_plan_names_a_failed_sub_dag_that_a_trigger_may_not_start_again(calm
     assert "The failed one:2 is dropped unless" in str(run.plan_retry())
 
 
+@pytest.mark.parametrize("is_edited", [True, False])
+def test_the_plan_says_that_an_edited_trigger_loses_its_events(calm, tmp_path, is_edited):
+    script = trigger(tmp_path, before="limit = 1")
+    (tmp_path / "disk/mounted").touch()
+    run = calm.submit(script)
+    eventually(lambda: "watching" in printed(run), "the task waits for events")
+    run.cancel()
+    finish(run)
+    if is_edited:
+        script.write_text(script.read_text().replace("limit = 1", "limit = 2"))
+    assert ("discards 2 sub-dags of watch" in str(run.plan_retry())) == is_edited
+    assert "discards" not in str(run.plan_retry(same_code=True))
+
+
+FINISHED_SCAN = """
+import time
+from pathlib import Path
+from meshflow.models import Dag
+from meshflow.tasks import PythonTask
+
+EVENTS = Path({folder!r}, "events")
+
+def watch(data, store, signal, context):
+    while not signal.is_stopped and not EVENTS.exists():
+        time.sleep(0.01)
+    for event in EVENTS.read_text():
+        data["event"] = event
+        signal.start_dag("one", data=data)
+    EVENTS.unlink()
+
+def handle(data, store, signal, context):
+    store.push("seen", data["event"].lower())
+
+def summary(data, store, signal, context):
+    signal.join_dags()
+    print(*sorted(store.get("seen")))
+
+main = Dag("main")
+main.define({{PythonTask("watch", watch): PythonTask("summary", summary)}})
+one = Dag("one", autostart=False)
+one.define({{PythonTask("handle", handle): None}})
+"""
+
+
+def test_a_finished_trigger_is_kept_if_only_its_sub_dags_have_changed(calm, tmp_path):
+    script = tmp_path / "scan.py"
+    script.write_text(FINISHED_SCAN.format(folder=str(tmp_path)))
+    (tmp_path / "events").write_text("ab")
+    run = calm.submit(script)
+    assert finish(run) is State.COMPLETED
+    script.write_text(script.read_text().replace("lower()", "upper()"))
+    assert "add --again watch" in str(run.plan_retry())
+    retried = run.retry()
+    assert finish(retried) is State.COMPLETED
+    assert "A B" in printed(retried)
+
+
 STOPS_ITS_TRIGGER = """
 import time
 from pathlib import Path

@@ -13,7 +13,17 @@ Invariants:
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 
 from meshflow.protocol import dependencies
-from meshflow.protocol.dependencies import ABSENT, DIGITS, FOLDER, SAW_STOP, Dependency, Kind, Record, digest_of_native
+from meshflow.protocol.dependencies import (
+    ABSENT,
+    DIGITS,
+    FOLDER,
+    SAW_STOP,
+    TRIGGER,
+    Dependency,
+    Kind,
+    Record,
+    digest_of_native,
+)
 from meshflow.protocol.structs import Struct, replace
 
 STORE_GONE = "what it has written to the data store is gone"
@@ -122,6 +132,10 @@ class Ledger:
         """The results of tasks that have seen a request to stop, and so may be incomplete."""
         unknown = self._of([each for each in self.attempts if each.is_result and not each.started], (Kind.UNKNOWN,))
         return [each for each, one in unknown if one.detail == SAW_STOP]
+
+    def triggers(self) -> dict[tuple[str, int], None]:
+        """The dag runs and numbers of the tasks that have started dags for events."""
+        return {(each.dag_run, each.task): None for each in self.attempts if TRIGGER in each.record.dependencies}
 
     def tainted(self, is_kept: IsKept, arguments: Collection[str]) -> Collection[str] | None:
         """The first names of the keys whose values must be made anew; None: all of them."""

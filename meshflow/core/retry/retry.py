@@ -46,6 +46,7 @@ from meshflow.core.retry.sent_values import (
     used_keys,
     waits_for_other_arguments,
 )
+from meshflow.core.retry.trigger_doubts import spared_triggers, trigger_doubts
 from meshflow.core.run.dagrun import DagRun
 from meshflow.core.run.notes import WORDINGS
 from meshflow.core.run.provenance import instant
@@ -257,6 +258,7 @@ class Retry:
                 refused.setdefault(dag_run_id(self._old.run, each.dag_run), []).append(each.task)
         for dag in self._dags.values():
             yield from self._read_calls(dag, refused.get(dag_run_id(self._old.run, dag.started.name), ()))
+        self._selection.triggers = self._ledger.triggers()
         self._compare()
         differences, others = None, self._other_versions()
         while True:
@@ -513,7 +515,7 @@ class Retry:
                     yield from (Rerun(dag_name, task.name, NEW) for task in self._revision.dags[dag_name].spec.tasks)
 
     def _notices(self) -> tuple[str, ...]:
-        sentences: list[str] = []
+        sentences = [*spared_triggers(self._selection)]
         for name, dag in self._dags.items():
             offers = self._offers.get(name)
             sentences += reused_answer(dag, [] if offers is None else offers.unanswered_waits())
@@ -534,12 +536,8 @@ class Retry:
                         f"{past.name(user)} keeps a result that was made from the earlier result of {name}. If "
                         f"{name} gives another one each time, add --again {name}."
                     ] = None
-        triggers = {(each.dag_run, each.task): None for each in self._ledger.returned_for_stop()}
-        for started in self._started:
-            requester = dag_run_name(run_of(started.key)), task_of(started.key)
-            if started.name in self._failed_dags and started.name not in self._dags and requester in triggers:
-                doubts[f"The failed {started.name} is dropped unless its task starts it again; check its work."] = None
-        return tuple(doubts)[:_MAX_WARNINGS]
+        stopped = {(each.dag_run, each.task): None for each in self._ledger.returned_for_stop()}
+        return (*trigger_doubts(self._selection, stopped, self._failed_dags), *doubts)[:_MAX_WARNINGS]
 
     def _check_at_most_once(self) -> None:
         found = [

@@ -8,6 +8,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
 
 from meshflow.core.retry.changes import (
+    AFTER_CHANGED_DAG,
     DAG_CHANGED,
     DOWNSTREAM,
     FORCED,
@@ -105,6 +106,10 @@ class Selection:
         """Those with results that the new run may keep."""
         self.started: list[DagStarted] = []
         """All of them, in their order."""
+        self.triggers: Collection[tuple[str, int]] = ()
+        """As `Ledger.triggers`."""
+        self.spared_triggers: dict[tuple[str, int], None] = {}
+        """Those that have finished, and do not run again for a change of their dags."""
         self._numbers: dict[str, dict[str, int]] = {}
         """For each dag, the current numbers of its tasks by name."""
 
@@ -217,9 +222,14 @@ class Selection:
             if changed is not None:
                 self._propagate_within(changed)
             # A task that started a completed dag run may have used its results.
-            if changed is None or ((changed.rerun or changed.stale) and changed.ended is not None):
+            has_spared = any(dag_run == started.name for dag_run, _ in self.spared_triggers)
+            if changed is None or ((changed.rerun or changed.stale or has_spared) and changed.ended is not None):
                 requester, task = self.requester(started)
-                if requester is not None and task is not None:
+                if requester is None or task is None:
+                    continue
+                if changed is not None and self._is_finished_trigger(requester, task):
+                    self._spare_trigger(requester, task)
+                else:
                     self.mark_rerun(requester, task, DAG_CHANGED)
         for started in self.started:
             requester, task = self.requester(started)
@@ -227,6 +237,19 @@ class Selection:
                 self._requests_again(requester, task) and self._is_requested(started)
             ):
                 del self.dags[started.name]
+
+    def _is_finished_trigger(self, dag: OldDag, task: int) -> bool:
+        is_plain = dag.history.root(task) == task and dag.history.place(task)[1] is None
+        return is_plain and (dag.started.name, task) in self.triggers and dag.history.keepable_end(task) is not None
+
+    def _spare_trigger(self, dag: OldDag, task: int) -> None:
+        """It would wait for events that do not come again. The tasks after it may have used the results of its dags."""
+        if (dag.started.name, task) in self.spared_triggers:
+            return
+        self.spared_triggers[dag.started.name, task] = None
+        for edge in dag.old_spec.edges:
+            if edge.parent == task:
+                self.mark_rerun(dag, edge.child, AFTER_CHANGED_DAG)
 
     def _propagate_within(self, dag: OldDag) -> None:
         history, old = dag.history, dag.old_spec

@@ -52,6 +52,7 @@ from meshflow.processes.runner import code_folder
 from meshflow.protocol import parts, wire
 from meshflow.protocol.attempts import CONFIRM
 from meshflow.protocol.client_messages import StoreAnswers
+from meshflow.protocol.dependencies import TRIGGER
 from meshflow.protocol.jobs import DagJob, SingleJob
 from meshflow.protocol.limits import BEGIN
 from meshflow.protocol.links import LEAST_MEASURED_BYTES
@@ -502,6 +503,7 @@ class TaskClient(RunClient):
     def _start_dag(self, arguments: dict[str, object], data: MultiTaskData | None) -> StoreAnswers:
         if self._is_trigger:
             arguments[REPORTS_REUSE] = True
+            observer.add(TRIGGER)
         if record := observer.flush():
             arguments["dependencies"] = record
         pickled = None

@@ -33,6 +33,7 @@ _SEARCH_PATHS = ("PATH", "LD_LIBRARY_PATH", "R_LIBS", "R_LIBS_USER")
 _OF_PACKAGES = ("HF_HOME", "TORCH_HOME", "KERAS_HOME", "NLTK_DATA", "TFDS_DATA_DIR", "CUDA_HOME", "JAVA_HOME")
 _MODULE = ".py"
 _CODE = (_MODULE, ".so")
+_CERTIFICATES = ".pem"
 _COMMON = (*_OF_SYSTEM, "/var/tmp", "/dev/shm", "/home", "/mnt", "/media", "/srv")
 """A project in one of these folders has nothing to do with the other names there."""
 _MODULE_FOLDERS = tuple(sys.path)
@@ -55,7 +56,7 @@ def is_own_data(path: str, top: str) -> bool:
 
 def _has_data_name(path: str, top: str) -> bool:
     inner = path.removeprefix(f"{top}/")
-    if "/." in f"/{inner}" or "cache" in inner.lower() or path.endswith(_CODE):
+    if "/." in f"/{inner}" or "cache" in inner.lower() or path.endswith((*_CODE, _CERTIFICATES)):
         return False
     return not f"{path}/".startswith(_without_data(top)) and dependency_name(path).startswith("/")
 

@@ -1,7 +1,8 @@
 """A *trigger* is a task that reads `signal.is_stopped`, typically in a loop that starts a dag for each event.
 
-It differs from other tasks in two ways. If it returns for a stop, its work is incomplete. And when it runs again, equal
-data for `start_dag` may mean a new event, which nobody can tell from the repetition of an old one.
+It differs from other tasks in three ways. If it returns for a stop, its work is incomplete. When it runs again, its old
+events do not come again. And equal data for `start_dag` may then mean a new event, which nobody can tell from the
+repetition of an old one.
 """
 
 import logging
