@@ -1,7 +1,7 @@
 """Chooses between the folder of a workflow script and the current folder above it, as in `run workflow/flow.py`.
 
 Invariant: only a file that a step needs, and that the script's folder lacks, moves the project folder. So no working
-workflow is moved.
+workflow is moved. A sample sheet does so only if earlier runs have written there, and none beside the script.
 """
 
 import glob
@@ -56,7 +56,8 @@ def root_above(folder: str, steps: Sequence["Step"], arguments: Mapping[str, obj
     needed = {*_named_files(own, outputs, arguments), *_top_folders(sources)}
     if any(_has_match(folder, each) for each in (*needed, *_top_folders(outputs))):
         return ""
-    return current if any(_has_match(current, each) for each in needed) else ""
+    has_written_above = os.path.isdir(f"{current}/{RESERVED}") and _has_only_sheet_above(folder, current, steps)
+    return current if has_written_above or any(_has_match(current, each) for each in needed) else ""
 
 
 def warn_of_two_folders(folder: str, steps: Sequence["Step"], tasks: Sequence[BaseTask]) -> None:
@@ -98,16 +99,22 @@ def warn_of_earlier_outputs(folder: str, steps: Sequence["Step"], arguments: Map
 def warn_of_sheet_above(folder: str, steps: Sequence["Step"]) -> None:
     """Warn before the first outputs go to the script's `folder`, if a sample sheet is only in the folder above it."""
     current = current_folder()
-    if run_folders.active is not None or not key_in(current, folder) or os.path.isdir(f"{folder}/{RESERVED}"):
+    if run_folders.active is not None or not key_in(current, folder):
         return
-    sheets = (local_folder_of(step.volume) for step in steps if step._job_role == "builtin" and step._inputs)
-    is_above = any(f"{each}/".startswith(f"{current}/") and not f"{each}/".startswith(f"{folder}/") for each in sheets)
-    if is_above and any(step._outputs for step in _on_default_volume(folder, steps)):
+    if _has_only_sheet_above(folder, current, steps):
         _log.warning(
             "note: the steps write to %s, beside the script; to use the current folder, give the workflow "
             "volume=Volume('project', %r)",
             *(folder, current),
         )
+
+
+def _has_only_sheet_above(folder: str, current: str, steps: Sequence["Step"]) -> bool:
+    """Whether a sample sheet is outside the script's `folder`, to which the steps would write for the first time."""
+    if os.path.isdir(f"{folder}/{RESERVED}") or not any(step._outputs for step in _on_default_volume(folder, steps)):
+        return False
+    sheets = (f"{local_folder_of(step.volume)}/" for step in steps if step._job_role == "builtin" and step._inputs)
+    return any(each.startswith(f"{current}/") and not each.startswith(f"{folder}/") for each in sheets)
 
 
 def _on_default_volume(folder: str, steps: Sequence["Step"]) -> list["Step"]:

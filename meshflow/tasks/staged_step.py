@@ -400,6 +400,7 @@ class StagedStep(CallableStep):
             staging.supplied = supplied
             staging.may_repeat = may_repeat
         staging.owned = self._owned_trees(files)
+        staging.log = files.log
         staging.find_implicit = self._implicit_search(files, data, store)
         observer.recording.step_paths = StepPaths(
             top=folder_of(self._volume) or "",

@@ -140,6 +140,8 @@ class Staging:
     find_implicit: "Callable[[Staging], ImplicitInputs] | None" = None
     """Searches the files that the step gets without declaring them; None: it asks for none."""
     withheld: Collection[str] = ()
+    log: str | None = None
+    """The key of the step's log, which has left the working folder when the step has ended."""
     _found: "ImplicitInputs | None" = None
 
     def __init__(
@@ -393,7 +395,8 @@ class Staging:
             if folder_of(self._volume) is not None:
                 words = [*dict.fromkeys(_RELATIVE_PATH.findall(str(failure).replace(f"{folder}/", "")))][-_MAX_WORDS:]
                 absent = [os.path.normpath(word) for word in words if not os.path.lexists(f"{folder}/{word}")]
-                found = [key for key in absent if not self._is_output(key) and self.storage.exists(key)]
+                absent = [key for key in absent if key != self.log and not self._is_output(key)]
+                found = [*filter(self.storage.exists, absent)]
         if not found:
             from meshflow.dependencies.scripts import missing_script_hint  # Only failures need it.
 

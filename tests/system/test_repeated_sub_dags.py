@@ -197,6 +197,47 @@ def test_a_finished_trigger_is_kept_if_only_its_sub_dags_have_changed(calm, tmp_
     assert "A B" in printed(retried)
 
 
+JOINS_A_FAILURE = """
+import os, time
+from meshflow.models import Dag
+from meshflow.tasks import PythonTask
+
+def scan(data, store, signal, context):
+    store.set("frames", [])
+    data["names"] = [signal.start_dag("one", data=data) for data["frame"] in (1, 2)]
+
+def summary(data, store, signal, context):
+    store.set("is_waiting", True)
+    {wait}
+    print("frames", *sorted(store.get("frames")))
+
+def handle(data, store, signal, context):
+    while not store.get("is_waiting", False):
+        time.sleep(0.01)
+    assert data["frame"] == 1 or os.path.exists({mounted!r})
+    store.push("frames", data["frame"])
+
+main = Dag("main")
+main.define({{PythonTask("scan", scan): PythonTask("summary", summary)}})
+one = Dag("one", autostart=False)
+one.define({{PythonTask("handle", handle): None}})
+"""
+
+
+@pytest.mark.parametrize(
+    "wait", ["signal.join_dags()", "while not all(map(signal.is_completed, data['names'])): time.sleep(0.01)"]
+)
+def test_a_retry_repeats_a_task_that_has_waited_for_a_failed_sub_dag(calm, tmp_path, wait):
+    script = tmp_path / "scan.py"
+    script.write_text(JOINS_A_FAILURE.format(wait=wait, mounted=str(tmp_path / "mounted")))
+    run = calm.submit(script)
+    assert finish(run) is State.FAILED
+    (tmp_path / "mounted").touch()
+    retried = run.retry()
+    assert finish(retried) is State.COMPLETED
+    assert "frames 1 2" in printed(retried)
+
+
 STOPS_ITS_TRIGGER = """
 import time
 from pathlib import Path

@@ -680,6 +680,15 @@ def test_a_script_whose_only_source_is_a_sheet_above_it_says_where_it_writes(
     assert caplog.text.count("the steps write to") == 1
 
 
+def test_a_script_goes_on_writing_above_itself_after_its_outputs_were_removed(
+    client: Client, top: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(top)
+    write(top, {"samples.csv": "sample\na\n", ".meshflow/.gitignore": "*"})
+    completed(run(client, top / "workflow", WRITE, "copy.map(read_rows('samples.csv'))"))
+    assert outputs(top) == {"a": b"1\n"}
+
+
 @pytest.mark.parametrize(
     ("label", "body", "expected"),
     [("made", "", b"out/made\n"), ("other", "", b"out/made\n"), ("other", "; return 'result'", b"result\n")],

@@ -165,3 +165,9 @@ def test_a_run_remembers_unwritten_outputs_and_tells_of_edits(tmp_path: Path) ->
     assert not (project / "lab/table").read_text()
     project = project.rename(tmp_path / "second")
     assert "nothing would run" in meshflow("word=z", "--dry-run")
+
+
+def test_a_failure_does_not_ask_to_declare_its_own_log(run: Run, lab: Volume) -> None:
+    with pytest.raises(StepFailed) as failure:
+        run(ShellTask("t", "false > logs/t.log", log="logs/t.log", outputs=["out"], volume=lab))
+    assert "the volume has" not in repr(getattr(failure.value, "__notes__", ()))

@@ -43,7 +43,7 @@ from meshflow.protocol.records import (
 )
 from meshflow.protocol.requests import CreateRun, GetBlob, RemoveDocument, SetFields, UpdateRun
 from meshflow.protocol.structs import Struct, replace
-from meshflow.protocol.triggers import IS_REUSED, REPORTS_REUSE
+from meshflow.protocol.triggers import IS_CUT_SHORT, IS_REUSED, REPORTS_REUSE
 
 _ENTRY_BYTES = 128
 """The approximate size of an entry without its texts and data. It only limits the size of a batch."""
@@ -232,8 +232,9 @@ class WorkflowOwner:
 
     def _unless_failed(self, names: tuple[str, ...] | None, key: str, result: dict[str, object]) -> SignalAnswer:
         """The answer to a task that waits for these dag runs. If one has failed, the task must not go on."""
-        failed = self.fold.failed_of(names)
-        return SignalAnswer(key, None, f"the dag run {failed} has failed") if failed else SignalAnswer(key, result)
+        if failed := self.fold.failed_of(names):
+            return SignalAnswer(key, None, f"the dag run {failed} has failed")
+        return SignalAnswer(key, {**result, IS_CUT_SHORT: True} if self.fold.is_cut_short(names) else result)
 
     def _stop_workflow(self, sender: NodeId, signal: Signal) -> list[Effect]:
         state = _final_state(signal.arguments.get("state", State.ABORTED.value))

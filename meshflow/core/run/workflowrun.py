@@ -134,8 +134,14 @@ class WorkflowRun:
         """One of these dag runs (None: of all) that has failed without stopping the run; empty: there is none."""
         if self.stop is not Stop.NONE or self.end_state is not State.FAILED:
             return ""
-        ends = self.ends.values() if names is None else [self.ends[name] for name in names if name in self.ends]
-        return next((end.name for end in ends if end.state is State.FAILED), "")
+        return next((end.name for end in self._ends_of(names) if end.state is State.FAILED), "")
+
+    def is_cut_short(self, names: Iterable[str] | None) -> bool:
+        """Whether the run is stopping, and one of these dag runs (None: of all) has ended without completing."""
+        return self.stop is not Stop.NONE and any(end.state is not State.COMPLETED for end in self._ends_of(names))
+
+    def _ends_of(self, names: Iterable[str] | None) -> Iterable[DagEnded]:
+        return self.ends.values() if names is None else [self.ends[name] for name in names if name in self.ends]
 
     def apply(self, entry: Entry) -> None:
         """Apply one entry of the log. Entries of dag runs change nothing."""

@@ -65,7 +65,7 @@ from meshflow.protocol.requests import Request as StoreRequest
 from meshflow.protocol.stored_blobs import ANSWER_S, FILES
 from meshflow.protocol.structs import Struct, field, replace
 from meshflow.protocol.suspension import SUSPEND
-from meshflow.protocol.triggers import IS_REUSED, REPORTS_REUSE
+from meshflow.protocol.triggers import IS_CUT_SHORT, IS_REUSED, REPORTS_REUSE
 from meshflow.sources import importer
 from meshflow.store.base import perform_steps
 from meshflow.system import packet_queue
@@ -491,10 +491,10 @@ class TaskClient(RunClient):
             kind = result.get("kind", _REFUSAL_KINDS.get(request.action))
             return Response(False, request.uid, payload={"error": reply.error, "kind": kind})
         self._is_trigger |= request.action == "is_dag_stopped"
-        if self._is_trigger:
+        if self._is_trigger or result.get(IS_CUT_SHORT):
             from meshflow.processes.runner import triggers  # Few tasks need it.
 
-            if result.get("is_stopped"):
+            if result.get("is_stopped") or result.get(IS_CUT_SHORT):
                 triggers.record_stop()
             if result.get(IS_REUSED):
                 triggers.note_reused_dag(str(arguments["name"]))
