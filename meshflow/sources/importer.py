@@ -302,6 +302,8 @@ def _missing_file_hint(exc: FileNotFoundError, origin: Origin) -> str:
     name = exc.filename if isinstance(exc.filename, str) else ""
     if name and not os.path.isabs(name) and any(os.path.exists(os.path.join(root, name)) for root in origin.roots):
         return f"{name!r} is in the project, where this task has not started: submit from that folder with --here"
+    if any(name.startswith(f"{root}/") and not os.path.isdir(root) for root in origin.roots):
+        return "this host does not see the project folder; to run where it is, submit from that folder with --here"
     return ""
 
 

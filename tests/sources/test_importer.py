@@ -140,6 +140,8 @@ def test_failure_note_explains_what_node_is_missing(origin: Origin) -> None:
         == ""
     )
     assert "'flow.py' is in the project" in failure_hint(FileNotFoundError(2, "No file", "flow.py"))
+    activate(Origin(origin.snapshot, ("/absent",), origin.packages, file=origin.file))
+    assert failure_hint(FileNotFoundError(2, "No file", "/absent/dark.txt")).endswith("with --here")
 
 
 def test_package_data_omitted_from_snapshot_is_read_from_original_path(
