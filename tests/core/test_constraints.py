@@ -63,3 +63,10 @@ def test_a_node_of_an_earlier_version_gets_no_step_with_the_folder_of_a_client()
     constraints = Constraints("task", folders=(HostPath("ann@laptop", "/project"),))
     nodes = [node("old", build=10), node("new", build=11)]
     assert match(constraints, nodes) == ({"new": None}, {"old": Mismatch.FOLDER})
+
+
+@pytest.mark.parametrize(("grade", "able"), [(Grade.OTHER, ["odd"]), (Grade.LACKING, []), (Grade.UNLOADABLE, [])])
+def test_a_node_without_the_packages_does_not_replace_one_that_waits_for_a_folder(grade, able):
+    folders = (HostPath("down", "/lab"),)
+    constraints = Constraints("task", folders=folders, without_folders=("good",), packages=graded(odd=grade))
+    assert [*match(constraints, [node("odd"), node("good")]).nodes] == able

@@ -23,6 +23,10 @@ Avoided = tuple[tuple[str, int], ...]
 """Ids of nodes and names of hosts, each with a penalty. A node has its own penalty plus that of its host."""
 
 
+_WORST_COMPLETE = Grade.OTHER + 0.5
+"""The grade of a node that has all packages, in less common versions (`fits.py`)."""
+
+
 class PackageGrades:
     """How well the packages of each node suit some code. `Fits` updates the grades as nodes answer."""
 
@@ -38,10 +42,13 @@ class PackageGrades:
         """The grade of a node. A node that differs a little is as good as one that fits."""
         return max(self.grades.get(node, 0), Grade.NEAR)
 
-    def worst_allowed(self, members: Sequence[Member]) -> float:
-        """No node takes the place of a better one that has had such jobs, and is gone or draining."""
+    def worst_allowed(self, members: Sequence[Member], waiting: Collection[NodeId] = ()) -> float:
+        """No node takes the place of a better one that has had such jobs, and is gone or draining. Nor does a node that
+        lacks packages replace a better one that is `waiting` for a folder."""
         present = {member.id for member in members if not member.is_draining}
-        return min((self.grade(node) for node in self.used if node not in present), default=math.inf)
+        limits = [self.grade(node) for node in self.used if node not in present]
+        limits += [max(self.grade(node), _WORST_COMPLETE) for node in waiting]
+        return min(limits, default=math.inf)
 
 
 class Exclusions:
@@ -114,7 +121,9 @@ class Match(NamedTuple):
 def match(constraints: Constraints, members: Sequence[Member]) -> Match:
     """Decide which of the living members may run a job."""
     mismatches = {each.id: found for each in members if (found := _unmet_requirement(constraints, each))}
+    waiting: list[NodeId] = []
     if constraints.without_folders and constraints.unserved_folder(members):
+        waiting = [each.id for each in members if each.id in constraints.without_folders and each.id not in mismatches]
         mismatches |= {each.id: Mismatch.FOLDER for each in members if each.id in constraints.without_folders}
     if constraints.folders and any(folder.is_of_client for folder in constraints.folders):
         outdated = [each.id for each in members if each.build < FIRST_BUILD_WITH_CLIENT_FOLDERS]
@@ -139,7 +148,7 @@ def match(constraints: Constraints, members: Sequence[Member]) -> Match:
     harmless = ("", common_ailment(members))  # If most nodes have the same problem, their hosts are not the cause.
     able = prefer(lambda each: each.ailment not in harmless, Mismatch.UNHEALTHY)
     if packages := constraints.packages:
-        able = prefer(lambda each: packages.grade(each.id), Mismatch.PACKAGES, packages.worst_allowed(members))
+        able = prefer(lambda each: packages.grade(each.id), Mismatch.PACKAGES, packages.worst_allowed(members, waiting))
     if constraints.prefers_newest:
         able = prefer(lambda each: -each.build, Mismatch.PACKAGES)
     if penalties := dict(constraints.avoided):
