@@ -33,7 +33,7 @@ _SEARCH_PATHS = ("PATH", "LD_LIBRARY_PATH", "R_LIBS", "R_LIBS_USER")
 _OF_PACKAGES = ("HF_HOME", "TORCH_HOME", "KERAS_HOME", "NLTK_DATA", "TFDS_DATA_DIR", "CUDA_HOME", "JAVA_HOME")
 _MODULE = ".py"
 _CODE = (_MODULE, ".so")
-_CERTIFICATES = ".pem"
+_CERTIFICATES = "/ssl/cert.pem"
 _COMMON = (*_OF_SYSTEM, "/var/tmp", "/dev/shm", "/home", "/mnt", "/media", "/srv")
 """A project in one of these folders has nothing to do with the other names there."""
 _MODULE_FOLDERS = tuple(sys.path)
