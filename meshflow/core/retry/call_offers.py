@@ -114,8 +114,6 @@ class CallOffers:
     def doubts(self) -> Iterator[str]:
         """Sentences for the plan."""
         yield from self.reviews.doubts()
-        for name in self._edited_classes():
-            yield f"A method of {name} has changed, so all finished calls that use this class run again."
         for caller, (setup, loop) in self._archive.undone.kept_loops.items():
             if self._is_open(caller):
                 yield f"{setup} runs again, but finished calls of {loop} are kept; if it resets them, start a new run."
@@ -129,6 +127,11 @@ class CallOffers:
         for task in self._archive.tasks.values():
             if _is_given_up(task) and self._is_open(task.path) and not self._has_changed_root(task.path):
                 yield f"A call of {task.defined_as} stays cancelled; to repeat it, add --again {task.defined_as}."
+
+    def notices(self) -> Iterator[str]:
+        """Sentences for the plan that accompany correct retries too."""
+        for name in self._edited_classes():
+            yield f"A method of {name} has changed, so all finished calls that use this class run again."
 
     def _edited_classes(self) -> list[str]:
         """Those that the callers of offered results use."""

@@ -518,6 +518,7 @@ class Retry:
         sentences = [*spared_triggers(self._selection)]
         for name, dag in self._dags.items():
             offers = self._offers.get(name)
+            sentences += [] if offers is None else offers.notices()
             sentences += reused_answer(dag, [] if offers is None else offers.unanswered_waits())
             sentences += kept_setup(dag, [] if offers is None else offers.cleaning_roots())
         return tuple(sentences[:_MAX_WARNINGS])
